@@ -188,7 +188,8 @@ func drawView(t *rapid.T, s *fsm.State, self fsm.NodeID) View {
 		},
 	}
 	v.StateIsFresh = b("fresh")
-	v.Followed = FollowedPrimary{Node: "a", Epoch: drawEpoch(t), Postmaster: 1}.Update(v)
+	v.IsReplayingLog = b("catching up")
+	v.WALMismatchEpoch = drawEpoch(t)
 	if b("job") {
 		v.Job = "work"
 	}

@@ -102,11 +102,11 @@ type (
 		Epoch fsm.Epoch
 		Conf  Conf
 	}
-	// RecordLineage stores on this node which epoch created the timeline that its standby is on.
-	RecordLineage struct {
-		Timeline fsm.Timeline
-		Epoch    fsm.Epoch
-	}
+	// RecordLineage stores on this node which epoch created each of the primary's timelines.
+	RecordLineage struct{}
+	// CompareWAL asks the primary of Epoch whether it has all WAL of this standby. If it has, the node records which
+	// epoch created each of the primary's timelines.
+	CompareWAL struct{ Epoch fsm.Epoch }
 	// ReconcileSlots creates missing replication slots for members, and drops the slots of former members.
 	ReconcileSlots struct{}
 	// EnsureRolesAndDatabases creates the roles and databases that every group has.
@@ -162,6 +162,7 @@ func (RecordTimeline) action()          {}
 func (ConfirmSync) action()             {}
 func (RestoreSync) action()             {}
 func (RecordLineage) action()           {}
+func (CompareWAL) action()              {}
 func (ReconcileSlots) action()          {}
 func (EnsureRolesAndDatabases) action() {}
 func (MakeEligible) action()            {}

@@ -422,6 +422,30 @@ func (f Facts) isSentinelSilent() bool { return f.Sentinel.SinceAnswer >= Sentin
 // last role that an unresponsive sentinel reported may be out of date.
 func (f Facts) couldBePrimary() bool { return f.Primary || f.NamedAsHolder }
 
+// missedRestartOfUpstream reports whether the standby still streams directly from a primary that was promoted again in
+// the very next epoch, and has no record of the new timeline. No other server can have sent it a timeline of that
+// number, because its walreceiver accepts only that server, and only as a primary. A server that the sentinel did not
+// start is excluded, because an operator may have promoted it before.
+func (f Facts) missedRestartOfUpstream() bool {
+	isDirect := f.Conf.Upstream == f.Group.Lease.Holder && f.Conf.Via == "" && !f.Conf.NoStream
+	isNextEpoch := f.Epoch == fsm.Epoch{Inc: f.Conf.Epoch.Inc, N: f.Conf.Epoch.N + 1}
+	wasNeverPromoted := f.PG.InRecovery && !f.Sentinel.Adopted
+	_, isRecorded := f.Local.Lineage[f.LastGrant.Timeline]
+	return f.CanFollow && isDirect && isNextEpoch && wasNeverPromoted && !f.LastGrant.ContinuesTimeline && !isRecorded
+}
+
+// mayShareUnrecordedTimeline reports whether a disconnected standby is on a timeline of which it has no record, but
+// whose number is in the primary's history, and has not been compared with this primary yet. A node without any record
+// is excluded, because it cannot know whether it has lost commits that it has acknowledged.
+func (f Facts) mayShareUnrecordedTimeline() bool {
+	_, isRecorded := f.Local.Lineage[f.PG.Timeline]
+	if isRecorded || len(f.Local.Lineage) == 0 || !f.CanClone || f.Conf.Upstream != "" || f.WALMismatchEpoch == f.Epoch {
+		return false
+	}
+	_, isInHistory := f.Group.TimelineEpochs()[f.PG.Timeline]
+	return isInHistory
+}
+
 // followsEndedEpoch reports whether the standby must be detached from a primary whose epoch has ended. The next primary
 // of a switchover is exempt while no node holds the lease, because the election is about to detach it anyway.
 func (f Facts) followsEndedEpoch() bool {

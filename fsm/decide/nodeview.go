@@ -23,6 +23,8 @@ type View struct {
 	// StateIsFresh means that this agent process has received an answer to a keepalive for that lease, and that State
 	// is at least as new as the answer.
 	StateIsFresh bool
+	// IsReplayingLog means that State may not yet include Raft entries from before the start of this agent process.
+	IsReplayingLog bool
 	// LeaseConfirmed means that LeaseLeft rests only on keepalives that this agent process sent, and that State is at
 	// least as new as their answers.
 	LeaseConfirmed bool
@@ -44,8 +46,8 @@ type View struct {
 	// Shutdown is the clean shutdown that the postmaster found in the data directory at its start. It is set until the
 	// server accepts connections or follows a primary.
 	Shutdown Shutdown
-	// Followed says from which primary the standby can have received a timeline without its agent.
-	Followed FollowedPrimary
+	// WALMismatchEpoch is the last epoch whose primary could not confirm that it has this standby's WAL.
+	WALMismatchEpoch fsm.Epoch
 
 	Unreachable      []fsm.NodeID  // Unreachable lists the members whose keepalives do not reach the Raft leader.
 	RelayFailed      bool          // The standby that replicatefrom names has sent no WAL recently.
@@ -183,12 +185,6 @@ func (l Local) LineageOf(tl fsm.Timeline) fsm.Epoch {
 		return e
 	}
 	return l.Lineage[0]
-}
-
-// hasRecordOf reports whether Lineage lists the timeline itself.
-func (l Local) hasRecordOf(tl fsm.Timeline) bool {
-	_, isListed := l.Lineage[tl]
-	return isListed
 }
 
 // newestEpoch returns the newest of the given epochs and of the epochs that created this node's timelines. At least one

@@ -374,20 +374,6 @@ var startingRules = []NodeRule{
 		Interval: 10 * time.Millisecond,
 	},
 	{
-		ID: "R154", Name: "standby has followed its restarted primary by itself",
-		Why: "without a record of its new timeline, the standby would not count in an election, and would be cloned",
-		When: func(f Facts) bool {
-			_, isMissed := f.missedPromotion()
-			return isMissed
-		},
-		Then: func(f Facts) (Action, fsm.Reason) {
-			promotion, _ := f.missedPromotion()
-			return RecordLineage{promotion.Timeline, promotion.Epoch},
-				becausef("%s has restarted as primary: recording its timeline %d", f.State.Name(promotion.Holder),
-					promotion.Timeline)
-		},
-	},
-	{
 		ID: "R155", Name: "parameters are lower than on the primary",
 		Why: "replay stops unless max_connections and similar parameters are at least the primary's; a restart " +
 			"raises them",

@@ -83,7 +83,6 @@ func standby(edit ...func(*View)) View {
 		},
 		Conf: Conf{Phase: Open, Epoch: ep(1), Upstream: "a", Access: access, DatabaseCount: 1},
 	}
-	v.Followed = v.Followed.Update(v)
 	for _, f := range edit {
 		f(&v)
 	}
@@ -161,16 +160,12 @@ func restartedA(n uint64) func(*fsm.Group) {
 	}
 }
 
-// restartedAgain makes a the primary of epoch 3, and lets the standby follow it from timeline 3 onto timeline 4.
-func restartedAgain(v *View) {
-	group(func(g *fsm.Group) {
-		g.Epoch, g.Lease.Epoch, g.Lease.Holder = ep(3), ep(3), "a"
-		g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(3), Holder: "a", Timeline: 4, Parent: 3, Fork: 300})
-	})(v)
-	v.PG.Timeline, v.PG.LSN = 4, 400
+// followedRestart makes a the open primary of epoch 2, and puts the standby on its timeline 3 without a record.
+func followedRestart(v *View) {
+	group(restartedA(2))(v)
+	group(func(g *fsm.Group) { g.Sync.Confirmed = ep(2) })(v)
+	v.PG.Timeline, v.PG.LSN = 3, 300
 }
-
-func onTimeline3(v *View) { v.PG.Timeline, v.PG.LSN = 3, 300 }
 
 // promotedB makes b the primary on timeline 3, which forks from timeline 2 at LSN 180.
 func promotedB(g *fsm.Group) {
@@ -987,41 +982,57 @@ var nodeExamples = []nodeExample{
 	{"does not stream", "R350", standby(func(v *View) { v.PG.Streaming = false }), nil},
 	{"lease free", "R900", standby(group(freeLease), detached), nil},
 	{"lease free, still attached", "R300", standby(group(freeLease)), Configure{Conf{Phase: Open}}},
-	{"missed a restart of the primary", "R300", standby(group(restartedA(2))), Configure{Conf{Phase: Open}}},
-	{"followed the restarted primary", "R154", standby(group(restartedA(2)), onTimeline3), RecordLineage{3, ep(2)}},
-	{
-		"followed the restarted primary, which has failed since", "R154",
-		standby(group(restartedA(2)), group(freeLease), onTimeline3),
-		RecordLineage{3, ep(2)},
-	},
-	{
-		"followed two restarts of the primary", "R154",
-		standby(group(restartedA(2)), restartedAgain),
-		RecordLineage{4, ep(3)},
-	},
-	{
-		"followed the primary after another one", "R300",
-		standby(promotedFrom(2), restartedAgain),
-		Configure{Conf{Phase: Open}},
-	},
-	{
-		"followed the restarted primary, which has higher limits", "R154",
-		standby(group(restartedA(2)), onTimeline3, func(v *View) { v.PG.LimitsTooLow = true }),
-		RecordLineage{3, ep(2)},
-	},
+	{"lease free in an old entry", "R299", standby(group(freeLease), func(v *View) { v.IsReplayingLog = true }), nil},
+	{"missed a restart of the primary", "R296", standby(group(restartedA(2))), RecordLineage{}},
 	{
 		"has recorded the restart of the primary", "R300",
-		standby(group(restartedA(2)), onTimeline3, func(v *View) { v.Local.Lineage[3] = ep(2) }),
+		standby(group(restartedA(2)), func(v *View) { v.Local.Lineage[3] = ep(2) }),
+		Configure{Conf{Phase: Open}},
+	},
+	{"missed another primary before the restart", "R300", standby(group(restartedA(3))), Configure{Conf{Phase: Open}}},
+	{
+		"missed the restart behind a relay", "R300",
+		standby(group(restartedA(2)), func(v *View) { v.Conf.Via = "c" }),
 		Configure{Conf{Phase: Open}},
 	},
 	{
-		"missed another primary before the restart", "R300",
-		standby(group(restartedA(3)), onTimeline3),
+		"missed a restart, and was started manually", "R300",
+		standby(followedRestart, func(v *View) { v.Sentinel.Adopted = true }),
 		Configure{Conf{Phase: Open}},
 	},
 	{
-		"has a timeline with the number that another primary has chosen", "R300",
-		standby(promotedFrom(2), onTimeline3),
+		"missed a restart, and has just been promoted manually", "R300",
+		standby(followedRestart, func(v *View) { v.PG.InRecovery = false }),
+		Configure{Conf{Phase: Open}},
+	},
+	{"missed an adoption that may have lost WAL", "R300", standby(group(func(g *fsm.Group) {
+		g.Epoch, g.Lease.Epoch = ep(2), ep(2)
+		g.Grants = append(slices.Clone(g.Grants), fsm.Grant{Epoch: ep(2), Holder: "a", Timeline: 2, Parent: 2})
+	})), Configure{Conf{Phase: Open}}},
+	{"followed a restart, and is disconnected", "R298", standby(followedRestart, detached), CompareWAL{ep(2)}},
+	{
+		"followed a restart, and still replays", "R298",
+		standby(followedRestart, detached, func(v *View) { v.PG.ReplayComplete = false }),
+		CompareWAL{ep(2)},
+	},
+	{
+		"differed from an earlier primary", "R298",
+		standby(followedRestart, detached, func(v *View) { v.WALMismatchEpoch = ep(1) }),
+		CompareWAL{ep(2)},
+	},
+	{
+		"has other WAL on a timeline with the primary's number", "R310",
+		standby(followedRestart, detached, func(v *View) { v.WALMismatchEpoch = ep(2) }),
+		Clone{"a", ep(2)},
+	},
+	{
+		"has the number of the primary's timeline, and no record at all", "R310",
+		standby(followedRestart, detached, func(v *View) { v.Local.Lineage = nil }),
+		Clone{"a", ep(2)},
+	},
+	{
+		"followed a promoted relay, and has lost its tag since", "R295",
+		standby(func(v *View) { v.Conf.Via, v.PG.Timeline = "c", 3 }),
 		Configure{Conf{Phase: Open}},
 	},
 	{"granted, not recorded, still attached", "R300", standby(group(func(g *fsm.Group) {

@@ -31,6 +31,15 @@ var standbyRules = []NodeRule{
 		},
 	},
 	{
+		ID: "R296", Name: "upstream has restarted on a new timeline",
+		Why:  "PostgreSQL follows it by itself, and without a record of that timeline the standby would be cloned",
+		When: Facts.missedRestartOfUpstream,
+		Then: func(f Facts) (Action, fsm.Reason) {
+			return RecordLineage{}, becausef("%s has restarted as primary: recording its timeline %d", f.holderName(),
+				f.LastGrant.Timeline)
+		},
+	},
+	{
 		ID: "R297", Name: "standby has WAL that its primary does not have",
 		Why: "a server that was killed during startup can have WAL after its shutdown record; PostgreSQL would retry " +
 			"streaming indefinitely",
@@ -42,6 +51,23 @@ var standbyRules = []NodeRule{
 				becausef("this node is on timeline %d at LSN %s, but the primary left that timeline at %s: "+
 					"disconnecting from %s to rewind", f.PG.Timeline, f.PG.LSN, f.Fork, f.upstreamName())
 		},
+	},
+	{
+		ID: "R298", Name: "compare an unrecorded timeline with the primary's",
+		Why:  "the standby may have followed a primary without its agent; if the WAL is the same, no clone is needed",
+		When: Facts.mayShareUnrecordedTimeline,
+		Then: func(f Facts) (Action, fsm.Reason) {
+			return CompareWAL{f.Epoch}, becausef("Matriarch has no record of this node's timeline %d: comparing its "+
+				"WAL with that of primary %s", f.PG.Timeline, f.holderName())
+		},
+	},
+	{
+		ID: "R299", Name: "streaming standby waits for the Raft log",
+		Why: "later entries may show that its primary has only restarted, and R296 applies only to a connected " +
+			"standby",
+		When:     func(f Facts) bool { return f.IsReplayingLog && f.PG.Streaming && f.followsEndedEpoch() },
+		Reason:   becausef("waiting to receive the cluster state"),
+		Interval: 100 * time.Millisecond,
 	},
 	{
 		ID: "R300", Name: "disconnect from the former primary",

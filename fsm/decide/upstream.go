@@ -133,8 +133,8 @@ func (f Facts) countOtherSyncStandbys() (count int) {
 // followedPromotedRelay reports whether an operator has manually promoted the upstream of this cascading standby, and
 // this standby has followed it onto a timeline that the group does not know.
 func (f Facts) followedPromotedRelay() bool {
-	return f.CanFollow && f.Conf.Upstream != "" && f.State.EffectiveTags(f.Node).ReplicateFrom != "" &&
-		f.PG.Timeline > f.LastGrant.Timeline && f.Relation == Foreign
+	cascades := f.Conf.Via != "" || f.Conf.Upstream != "" && f.State.EffectiveTags(f.Node).ReplicateFrom != ""
+	return f.CanFollow && cascades && f.PG.Timeline > f.LastGrant.Timeline && f.Relation == Foreign
 }
 
 // skipsTimeline reports whether the timeline numbers between this standby's timeline and the primary's timeline have a

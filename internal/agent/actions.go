@@ -70,8 +70,10 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 		return newShortJob(fsm.StateConfiguring, a.newConfigureStep(t, x.Conf, a.cfg.Configurator.PrepareStart))
 	case decide.RecordLineage:
 		return newShortJob(fsm.StateConfiguring, func(context.Context) error {
-			return a.store.setTimelineEpoch(x.Timeline, x.Epoch)
+			return a.store.SetLineage(t.Group.TimelineEpochs())
 		})
+	case decide.CompareWAL:
+		return job{fsm.StateConfiguring, priorityRoutine, slowActionTimeout, bind(a.rebuilder.compareWAL, t, x.Epoch)}
 	case decide.UnblockReplay:
 		return newShortJob(fsm.StateUnblockingReplay, a.cfg.Replayer.UnblockReplay)
 	case decide.ReconcileSlots:

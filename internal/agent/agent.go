@@ -107,7 +107,6 @@ type Agent struct {
 	// Only the main loop uses the remaining fields.
 	jobs      jobRunner
 	observed  Observation // the latest observation
-	followed  decide.FollowedPrimary
 	senders   senderTracker
 	reconnect reconnectTracker
 	trial     trialTracker
@@ -159,7 +158,7 @@ func New(cfg Config) *Agent {
 		stopper: stop, overrides: overrides, releaser: release,
 		failsafe:    &failsafeKeeper{env: e, peers: cfg.Peers},
 		starter:     &starter{env: e, pg: cfg.Configurator, shutdown: cfg.Shutdown},
-		rebuilder:   &rebuilder{env: e, pg: cfg.Rebuilder, stopper: stop},
+		rebuilder:   &rebuilder{env: e, pg: cfg.Rebuilder, peers: cfg.Peers, stopper: stop},
 		recruiter:   &recruiter{e, cfg.Observer, cfg.Configurator, cfg.Replayer, cfg.Slots, checker},
 		maintenance: &maintenanceSwitch{e, cfg.Configurator},
 		promoter: &promoter{

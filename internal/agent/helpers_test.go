@@ -208,6 +208,10 @@ func (c fakeControl) SinceLeaderContact() time.Duration {
 
 type fakePeers struct{ *fixture }
 
+func (p fakePeers) CompareWAL(ctx context.Context, member fsm.Node) error {
+	return p.call(ctx, "compare %s", member.ID)
+}
+
 func (p fakePeers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	if err := p.call(ctx, "pledge %s %s %s", to.ID, r.Epoch, r.Length); err != nil {
 		return err

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/consensus/lease"
+	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent/health"
 	"matriarch/internal/util/poll"
@@ -24,6 +25,14 @@ type leaseRenewer struct {
 	urgentReport poll.Signal // asks for an immediate keepalive, because clients are waiting for its report
 	isRemoved    atomic.Bool // The node was removed from the cluster.
 	renewAt      time.Time   // when the next renewal is due; only the goroutine of run uses it
+
+	firstIndex atomic.Uint64 // the Raft index in the leader's first answer, or 0
+}
+
+// hasCaughtUp reports whether s is known to include every entry from before the start of this process.
+func (r *leaseRenewer) hasCaughtUp(s *fsm.State) bool {
+	first := r.firstIndex.Load()
+	return first != 0 && s.Index >= first
 }
 
 // run sends keepalives at the times that the Raft leader asks for, and earlier if the node's status has changed.
@@ -108,6 +117,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	if answer.Removed && r.isRemoved.CompareAndSwap(false, true) {
 		r.wakeLoop.Notify()
 	}
+	r.firstIndex.CompareAndSwap(0, answer.Index)
 	r.control.presence.update(answer.Present)
 	r.control.presence.recordSilences(answer.Silences)
 	if answer.Held {

@@ -123,3 +123,24 @@ func TestAcceptingClientsIsReportedImmediately(t *testing.T) {
 		}
 	})
 }
+
+func TestStandbyStaysConnectedWhileRaftLogIsReplayed(t *testing.T) {
+	withAgent(t, "b", func(b *fixture) {
+		asStandby(b)
+		b.updateGroup(func(g *fsm.Group) { g.Lease = fsm.Lease{} })
+		b.state.Index = 0 // The leader answers with index 1.
+		b.leaderSilent = true
+	}, func(b *fixture) {
+		expectDetached := func(when string, want bool) {
+			time.Sleep(5 * time.Second)
+			if got := b.count("configure") > 0; got != want {
+				b.t.Fatalf("%s: detached is %t, want %t", when, got, want)
+			}
+		}
+		expectDetached("before the leader answers", false)
+		b.update(func() { b.leaderSilent = false })
+		expectDetached("behind the leader", false)
+		b.update(func() { b.updateGroup(func(*fsm.Group) {}) })
+		expectDetached("at the leader's index", true)
+	})
+}

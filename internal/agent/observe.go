@@ -94,8 +94,9 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	v.RolesEnsuredEpoch = a.promoter.provisionedEpoch(s.Cluster.Settings.Databases)
 	v.Shutdown = a.starter.shutdownBefore(v.Sentinel.Postmaster)
 	v.PG, v.Conf = a.observed.PG, a.observed.Conf
-	a.followed = a.followed.Update(v)
-	v.Followed = a.followed
+	if mismatch := a.rebuilder.mismatchEpoch.Load(); mismatch != nil {
+		v.WALMismatchEpoch = *mismatch
+	}
 	v.RunsExpiredTrial = a.trial.needsRestart(v, a.observed)
 	v.PG.Senders = a.senders.update(v, g, a.observed)
 	missing := a.MissingMembers()
@@ -111,6 +112,7 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	v.PG.SyncOverridden = v.PG.SyncOverridden || a.overrides.isPending(epoch)
 	now := a.clock()
 	v.StateIsFresh = a.lease.isConfirmed(v.Instance, epoch, s.Index)
+	v.IsReplayingLog = !a.renewer.hasCaughtUp(s)
 	v.LeaseLeft = a.lease.timeLeft(v.Instance, epoch, now)
 	v.LeaseConfirmed = a.lease.isRenewedByLeader(v.Instance, epoch, s.Index)
 	v.PledgeLeft = max(a.pledge.timeLeft(now), 0)

@@ -2,7 +2,9 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
@@ -36,9 +38,12 @@ type CloneResult struct {
 type rebuilder struct {
 	*env
 	pg      Rebuilder
+	peers   Peers
 	stopper *stopper
 
 	recordedEpoch fsm.Epoch // the epoch in which the history got the reason for a clone that has not succeeded yet
+
+	mismatchEpoch atomic.Pointer[fsm.Epoch] // see decide.View.WALMismatchEpoch
 }
 
 func (r *rebuilder) initDB(ctx context.Context, t Topology) error {
@@ -94,6 +99,24 @@ func (r *rebuilder) confirmAndStop(ctx context.Context, group fsm.GroupID, e fsm
 		return err
 	}
 	return r.stopper.stopAfterHook(ctx)
+}
+
+// compareWAL records the lineage of the primary of epoch e, if that primary has all WAL of this standby.
+func (r *rebuilder) compareWAL(ctx context.Context, t Topology, e fsm.Epoch) error {
+	comparison := r.peers.CompareWAL(ctx, t.ResolveNode(t.Group.Lease.Holder))
+	if comparison != nil && !errors.Is(comparison, ErrWALMismatch) {
+		return fmt.Errorf("could not compare this node's WAL with the primary's: %w", comparison)
+	}
+	// The answer counts only if the member was still the primary of that epoch when it answered.
+	if err := r.confirmPrimary(ctx, t.Group.ID, e); err != nil {
+		return err
+	}
+	if comparison != nil {
+		r.log.Info("this node needs a clone", "reason", comparison)
+		r.mismatchEpoch.Store(&e)
+		return nil
+	}
+	return r.store.SetLineage(t.Group.TimelineEpochs())
 }
 
 func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone, reason fsm.Reason) error {

@@ -78,6 +78,61 @@ func TestAStandbyIsNotStoppedForACloneThatDoesNotFit(t *testing.T) {
 	})
 }
 
+// TestComparisonDecidesOnClone gives a standby an unrecorded timeline with the number of the primary's.
+func TestComparisonDecidesOnClone(t *testing.T) {
+	for _, c := range []struct {
+		name                 string
+		answer               error
+		isRecorded, isCloned bool
+	}{
+		{"the same WAL", nil, true, false},
+		{"other WAL", ErrWALMismatch, false, true},
+		{"no answer", errSilent, false, false},
+	} {
+		withAgent(t, "b", func(b *fixture) {
+			onUnrecordedTimeline(b)
+			b.hooks["compare"] = func(context.Context) error { return c.answer }
+		}, func(b *fixture) {
+			time.Sleep(10 * time.Second)
+			synctest.Wait()
+			if isRecorded := b.local.Lineage[3] == epochN(2); isRecorded != c.isRecorded {
+				t.Errorf("%s: the lineage is %v", c.name, b.local.Lineage)
+			}
+			if isCloned := b.count("clone") > 0; isCloned != c.isCloned {
+				t.Errorf("%s: %v", c.name, b.calls)
+			}
+		})
+	}
+}
+
+// TestComparisonWithFormerPrimaryIsIgnored ends the primary's epoch while it answers. Its WAL may be another's by then.
+func TestComparisonWithFormerPrimaryIsIgnored(t *testing.T) {
+	withAgent(t, "b", func(b *fixture) {
+		onUnrecordedTimeline(b)
+		b.hooks["compare"] = func(context.Context) error {
+			b.update(func() { b.updateGroup(func(g *fsm.Group) { g.Epoch, g.Lease = epochN(3), fsm.Lease{} }) })
+			return nil
+		}
+	}, func(b *fixture) {
+		time.Sleep(10 * time.Second)
+		synctest.Wait()
+		if _, isRecorded := b.local.Lineage[3]; isRecorded || b.count("compare") == 0 {
+			t.Errorf("the lineage is %v after %v", b.local.Lineage, b.calls)
+		}
+	})
+}
+
+func onUnrecordedTimeline(b *fixture) {
+	asStandby(b)
+	b.updateGroup(func(g *fsm.Group) {
+		g.Epoch, g.Lease.Epoch, g.Sync.Confirmed = epochN(2), epochN(2), epochN(2)
+		g.Grants = append(g.Grants, fsm.Grant{Epoch: epochN(2), Holder: "a", Timeline: 3, Parent: 2, Fork: 90})
+	})
+	b.obs.PG.Timeline, b.obs.PG.ReplayComplete, b.obs.PG.Streaming = 3, true, false
+	b.obs.Conf = decide.Conf{Phase: decide.Closed}
+	b.hooks["clone"] = hang
+}
+
 func TestCloneIsRecordedOnce(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)

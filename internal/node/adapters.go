@@ -1,8 +1,10 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"matriarch/consensus"
@@ -12,8 +14,10 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
 	"matriarch/internal/local/env"
+	"matriarch/internal/security/admission"
 	"matriarch/internal/site"
 	"matriarch/pgmanager/fence"
+	"matriarch/pgmanager/pgwal"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
@@ -42,7 +46,26 @@ func clock() lease.Stamp {
 
 // peers sends the RPCs that the agent and the Raft leader make to other nodes. It implements agent.Peers and
 // leader.Recruiter.
-type peers struct{ rpc.Sender }
+type peers struct {
+	rpc.Sender
+	wal *pgwal.Dir // Only CompareWAL needs wal.
+}
+
+// CompareWAL compares the digest of this node's WAL with a member's digest at the same position (decision 126).
+func (p peers) CompareWAL(ctx context.Context, member fsm.Node) error {
+	own, err := p.wal.DigestAll(ctx)
+	if err != nil {
+		return cmp.Or(ctx.Err(), fmt.Errorf("%w: %w", agent.ErrWALMismatch, err))
+	}
+	other, err := admission.DigestWAL.Send(ctx, p, member, own.End)
+	if e, ok := errors.AsType[*transport.Error](err); ok && e.Code == transport.CodeInternal {
+		return fmt.Errorf("%w: %w", agent.ErrWALMismatch, e) // The member has removed the segment, or never had it.
+	}
+	if err == nil && other != own {
+		return fmt.Errorf("%w: it differs before %s", agent.ErrWALMismatch, own.End)
+	}
+	return err
+}
 
 // RequestPledge asks a member to promise that it will not become primary for a limited time. In failsafe mode, these
 // promises let the primary keep accepting writes without a Raft majority. It returns an error if the member refuses or

@@ -217,7 +217,7 @@ func (n *node) wireServices() {
 	e := n.Env
 	planner := switchover.Planner{Env: e, Citus: n.citus, ListSlots: n.postgres.Slots.ListSlots}
 	n.leader = leader.New(leader.Config{
-		Recruiter: peers{e.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: e.Log,
+		Recruiter: peers{Sender: e.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: e.Log,
 		DescribeSessions: planner.DescribeSessions,
 		OnDecision:       n.onGroupDecision,
 	})
@@ -401,7 +401,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 	hookRunner := hooks.New(ctx, e.Config.Hooks, e.ClusterName, n.pg.Host, e.Log)
 	n.agent = agent.New(agent.Config{
 		Self: e.Self.NodeID, Control: control{e.Consensus, e, n.site}, Sentinel: n.sentinel,
-		Peers: peers{e.Router}, Clock: clock, Jobs: &e.Jobs,
+		Peers: peers{e.Router, n.pg.WAL}, Clock: clock, Jobs: &e.Jobs,
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
 		Recorder: n.pg.State, Shutdown: n.pg.Host, TerminateWALSenders: n.pg.Host.Postmaster.TerminateWALSenders,
 		TerminateConsumers: n.pg.Host.Postmaster.TerminateWALSendersByPID,

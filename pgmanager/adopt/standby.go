@@ -11,18 +11,7 @@ import (
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
-	"matriarch/pgmanager/pgwal"
 )
-
-// DigestWAL returns the digest of all WAL that a standby has received. A primary with the same digest at that position
-// has the standby's whole history (decision 126).
-func (ad *Adopter) DigestWAL(ctx context.Context) (pgwal.Digest, error) {
-	wal, err := ad.WAL.Summarize(ctx)
-	if err != nil {
-		return pgwal.Digest{}, err
-	}
-	return ad.WAL.DigestUpTo(ctx, wal.End)
-}
 
 // catchUpTimeout is how long a standby's replay may stand still before it reaches the WAL that has Matriarch's roles.
 const catchUpTimeout = 2 * time.Minute

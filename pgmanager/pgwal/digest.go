@@ -17,6 +17,16 @@ type Digest struct {
 	Sum      [sha256.Size]byte `json:"sum"`
 }
 
+// DigestAll returns the digest of all WAL that a standby has received. A primary with the same digest at that position
+// has the standby's whole history (decision 126).
+func (d *Dir) DigestAll(ctx context.Context) (Digest, error) {
+	wal, err := d.Summarize(ctx)
+	if err != nil {
+		return Digest{}, err
+	}
+	return d.DigestUpTo(ctx, wal.End)
+}
+
 // DigestUpTo returns the digest of the WAL before end. It fails unless pg_wal has the segment of that position.
 func (d *Dir) DigestUpTo(ctx context.Context, end fsm.LSN) (Digest, error) {
 	control, err := d.Host.ControlData(ctx)

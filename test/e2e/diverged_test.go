@@ -90,6 +90,33 @@ func TestDivergedServerRejoins(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
+// TestStandbyFollowsWithoutAgent restarts the primary twice while a standby's agent is down. That standby's server
+// follows both timelines by itself. It must rejoin without a clone, even after its host has lost power.
+func TestStandbyFollowsWithoutAgent(t *testing.T) {
+	full.Only(t)
+	c, nodes := startThreeNodes(t)
+	w := c.Write(0)
+	primary := c.WaitPrimary(0)
+	standby := others(nodes, primary)[0]
+	before := inode(t, standby.DataDir())
+	standby.Kill9(cluster.Agent)
+	for range 2 {
+		if r := primary.CLI("restart", "--node", primary.Name, "--yes"); r.Code != 0 {
+			t.Fatalf("restart prints:\n%s%s", r.Out, r.Err)
+		}
+		w.WaitAck()
+	}
+	primary.Exec(cluster.Database, "CREATE TABLE late AS SELECT 1::bigint AS n")
+	waitSameNumbers(t, c, "late", primary, standby)
+	standby.PowerOff()
+	standby.Start()
+	c.WaitHealthy()
+	require.Equal(t, before, inode(t, standby.DataDir()), "the standby was cloned")
+	require.Contains(t, standby.Log(), "R298")
+	w.Check()
+	waitSameTimeline(t, c)
+}
+
 func waitSameNumbers(t *testing.T, c *cluster.Cluster, table string, a, b *cluster.Node) {
 	t.Helper()
 	c.Eventually(fmt.Sprintf("%s and %s have the same %s", a.Name, b.Name, table), func() error {

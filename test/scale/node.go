@@ -274,6 +274,8 @@ func isGroupReady(s *fsm.State, id fsm.GroupID) bool {
 
 type peers struct{ client *transport.Client }
 
+func (peers) CompareWAL(context.Context, fsm.Node) error { return agent.ErrWALMismatch }
+
 func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	return p.client.Call(ctx, to.Peer, string(to.ID), agent.Pledge.Name, r, &struct{}{})
 }

@@ -13,6 +13,7 @@ import (
 func TestStandbyMissesRestartOfPrimary(t *testing.T) {
 	schedules := map[string]func(*scenario) string{
 		"agent is down":               (*scenario).missRestartWithoutAgent,
+		"standby restarts too":        (*scenario).missRestartAndRestart,
 		"agent misses two restarts":   (*scenario).missTwoRestarts,
 		"election request is late":    (*scenario).missRestartWithSuspendedAgent,
 		"agent has a part of the log": (*scenario).missRestartWithStaleAgent,
@@ -39,10 +40,10 @@ func TestStandbyMissesRestartOfPrimary(t *testing.T) {
 	}
 }
 
-// TestStandbyIsElectedAfterMissedRestart loses the primary's host after the standby has followed its restart without
-// an agent. In strict mode the standby has every acknowledged commit, so it must count in the election.
+// TestStandbyIsElectedAfterMissedRestart loses the primary's host before the standby's agent returns. No member can
+// then confirm the standby's timeline. In strict mode the standby has every acknowledged commit, and must be elected.
 func TestStandbyIsElectedAfterMissedRestart(t *testing.T) {
-	runScenario(t, 0, []int{2, 3}, func(s *scenario) string {
+	runScenario(t, 0, []int{2, 1}, func(s *scenario) string {
 		strict := fsm.GroupSet{Group: 0, Values: fsm.SettingValues{"strict": "true"}}
 		if err := s.w.setGroup(s.ctx, s.primary, strict); err != nil {
 			return err.Error()
@@ -55,10 +56,6 @@ func TestStandbyIsElectedAfterMissedRestart(t *testing.T) {
 			return why
 		}
 		s.powerOffFor(s.primary, 2*time.Minute)
-		witness := s.otherGroupMachines()[0].agent.node
-		if !s.eventually(time.Minute, func() bool { return !witness.State().Groups[0].HasHolder() }) {
-			return "the primary's lease did not end"
-		}
 		s.restart(s.candidate)
 		if !s.eventually(time.Minute, func() bool { return s.candidate.server.proc.primary }) {
 			return "the standby was not elected"
@@ -70,6 +67,14 @@ func TestStandbyIsElectedAfterMissedRestart(t *testing.T) {
 func (s *scenario) missRestartWithoutAgent() string {
 	s.candidate.agent.kill()
 	_, why := s.restartPrimaryUntilFollowed()
+	s.restart(s.candidate)
+	return why
+}
+
+func (s *scenario) missRestartAndRestart() string {
+	s.candidate.agent.kill()
+	_, why := s.restartPrimaryUntilFollowed()
+	s.killPostgres(s.candidate)
 	s.restart(s.candidate)
 	return why
 }
@@ -97,11 +102,21 @@ func (s *scenario) missRestartWithSuspendedAgent() string {
 // missRestartWithStaleAgent lets the standby's agent apply the Raft log only up to the end of the old epoch, so that it
 // disconnects the standby.
 func (s *scenario) missRestartWithStaleAgent() string {
-	s.candidate.agent.kill()
+	standby := s.candidate
+	setCut := func(isCut bool) {
+		for _, other := range s.w.machines {
+			if other != standby {
+				s.setLinkCut(standby.host, other.host, isCut)
+				s.setLinkCut(other.host, standby.host, isCut)
+			}
+		}
+	}
+	setCut(true)
 	releaseIndex, why := s.restartPrimaryUntilFollowed()
-	s.candidate.stopAt = releaseIndex
-	s.restart(s.candidate)
-	defer s.candidate.agent.applyGate.open()
+	_ = sleep(s.ctx, 30*time.Second) // The election's request expires meanwhile.
+	standby.agent.stopAt = releaseIndex
+	setCut(false)
+	defer standby.agent.applyGate.open()
 	return cmp.Or(why, s.awaitDetachedStandby())
 }
 

@@ -354,6 +354,19 @@ func (c control) SinceLeaderContact() time.Duration {
 	return c.p.node.Status().LastContact
 }
 
+// CompareWAL copies a member's data directory over the network, and looks for this node's last record in it.
+func (c control) CompareWAL(ctx context.Context, member fsm.Node) error {
+	m := c.p.m
+	got, err := executor{s: m.server, g: &c.p.gate}.fetch(ctx, member, c.p.node.State().Groups[m.group].Epoch)
+	c.p.gate.pass()
+	m.w.mu.Lock()
+	defer m.w.mu.Unlock()
+	if err == nil && !got.dir.contains(m.server.dir) {
+		return agent.ErrWALMismatch
+	}
+	return err
+}
+
 // RequestPledge asks a member by RPC.
 func (c control) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	c.p.gate.pass()

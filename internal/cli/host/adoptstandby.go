@@ -41,7 +41,7 @@ func inspectStandby(
 		return nil
 	}
 	err = withAdopter(f, *cfg, func(ad *adopt.Adopter) error {
-		digest, err := ad.DigestWAL(ctx)
+		digest, err := ad.WAL.DigestAll(ctx)
 		if err == nil {
 			data.walDigest, err = json.Marshal(digest)
 		}

@@ -15,7 +15,7 @@ import (
 
 // DigestWAL is the RPC that returns the digest of a server's WAL up to a position.
 var DigestWAL = rpc.Declare(rpc.Call[fsm.LSN, pgwal.Digest]{
-	Name: "digest_wal", Timeout: 20 * time.Second, Purpose: "compare the node's WAL with a joining standby's",
+	Name: "digest_wal", Timeout: 20 * time.Second, Purpose: "compare the node's WAL with a standby's",
 	Allowed: rpc.DatabaseNode,
 })
 
