@@ -439,7 +439,8 @@ func (f Facts) missedRestartOfUpstream() bool {
 // is excluded, because it cannot know whether it has lost commits that it has acknowledged.
 func (f Facts) mayShareUnrecordedTimeline() bool {
 	_, isRecorded := f.Local.Lineage[f.PG.Timeline]
-	if isRecorded || len(f.Local.Lineage) == 0 || !f.CanClone || f.Conf.Upstream != "" || f.WALMismatchEpoch == f.Epoch {
+	mayCompare := f.CanClone && f.Conf.Upstream == "" && f.WALMismatchEpoch != f.Epoch
+	if isRecorded || len(f.Local.Lineage) == 0 || !mayCompare {
 		return false
 	}
 	_, isInHistory := f.Group.TimelineEpochs()[f.PG.Timeline]

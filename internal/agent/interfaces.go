@@ -30,8 +30,8 @@ type Peers interface {
 	// RequestPledge asks a member to promise that it will not become primary for a limited time. It returns an error if
 	// the member refuses or does not answer.
 	RequestPledge(ctx context.Context, member fsm.Node, r decide.PledgeRequest) error
-	// CompareWAL returns nil if a member has all WAL of this node. The error wraps ErrWALMismatch if the WAL differs, or
-	// if either node cannot read it. After any other error, the call may be repeated.
+	// CompareWAL returns nil if a member has all WAL of this node. The error wraps ErrWALMismatch if the WAL differs,
+	// or if either node cannot read it. After any other error, the call may be repeated.
 	CompareWAL(ctx context.Context, member fsm.Node) error
 }
 

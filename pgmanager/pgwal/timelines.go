@@ -70,7 +70,8 @@ func (d *Dir) RemoveFilesOfKilledPromotion(ctx context.Context, l host.LocalStat
 	}
 	lastUsed := max(c.LastTimeline(), l.Flushed.Timeline)
 	newest := d.NewestTimeline(math.MaxUint64, c.SegmentSize)
-	if _, isRecorded := l.Lineage[newest]; newest > lastUsed && !isRecorded && d.isTimelineEmpty(newest, c.SegmentSize) {
+	_, isRecorded := l.Lineage[newest]
+	if newest > lastUsed && !isRecorded && d.isTimelineEmpty(newest, c.SegmentSize) {
 		name := pgformat.HistoryName(newest)
 		d.Host.Log.Info("removing the history file of an interrupted promotion", "file", name)
 		if err := d.Host.RemoveFile(d.Host.WALPath(name)); err != nil {
@@ -97,10 +98,10 @@ func (d *Dir) RemoveFilesOfKilledPromotion(ctx context.Context, l host.LocalStat
 // isTimelineEmpty reports whether pg_wal is known to have no record after the start of a timeline.
 func (d *Dir) isTimelineEmpty(tl fsm.Timeline, segmentSize uint64) bool {
 	f, err := d.openTimeline(tl, segmentSize)
-	defer f.Close()
 	if err != nil || len(f.history.Entries) == 0 {
 		return false
 	}
+	defer f.Close()
 	fork := f.history.Entries[len(f.history.Entries)-1].End
 	return pgformat.WALEnd(fork, segmentSize, f.Read) == fork && f.Err == nil
 }
