@@ -94,11 +94,12 @@ func (s *Starter) prepareStart(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := errors.Join(settings.WriteMainConf(s.host), settings.RemoveMemberRules(s.host),
-		s.files.RaiseMinimalWALLevel(ctx), s.wal.RemoveReservations()); err != nil {
+	// A killed promotion has the newest history file, which hides the reservations below it.
+	if err := s.wal.RemoveFilesOfKilledPromotion(ctx, l); err != nil {
 		return err
 	}
-	if err := s.wal.RemoveFilesOfKilledPromotion(ctx, l); err != nil {
+	if err := errors.Join(settings.WriteMainConf(s.host), settings.RemoveMemberRules(s.host),
+		s.files.RaiseMinimalWALLevel(ctx), s.wal.RemoveReservations()); err != nil {
 		return err
 	}
 	if err := s.unlogged.Preserve(ctx); err != nil {

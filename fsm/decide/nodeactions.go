@@ -104,9 +104,12 @@ type (
 	}
 	// RecordLineage stores on this node which epoch created each of the primary's timelines.
 	RecordLineage struct{}
-	// CompareWAL asks the primary of Epoch whether it has all WAL of this standby. If it has, the node records which
-	// epoch created each of the primary's timelines.
-	CompareWAL struct{ Epoch fsm.Epoch }
+	// CompareWAL asks the primary of Epoch whether it has all WAL of this standby, which is on Timeline. If it has,
+	// the node records which epoch created each of the primary's timelines.
+	CompareWAL struct {
+		Epoch    fsm.Epoch
+		Timeline fsm.Timeline
+	}
 	// ReconcileSlots creates missing replication slots for members, and drops the slots of former members.
 	ReconcileSlots struct{}
 	// EnsureRolesAndDatabases creates the roles and databases that every group has.

@@ -1009,16 +1009,16 @@ var nodeExamples = []nodeExample{
 		g.Epoch, g.Lease.Epoch = ep(2), ep(2)
 		g.Grants = append(slices.Clone(g.Grants), fsm.Grant{Epoch: ep(2), Holder: "a", Timeline: 2, Parent: 2})
 	})), Configure{Conf{Phase: Open}}},
-	{"followed a restart, and is disconnected", "R298", standby(followedRestart, detached), CompareWAL{ep(2)}},
+	{"followed a restart, and is disconnected", "R298", standby(followedRestart, detached), CompareWAL{ep(2), 3}},
 	{
 		"followed a restart, and still replays", "R298",
 		standby(followedRestart, detached, func(v *View) { v.PG.ReplayComplete = false }),
-		CompareWAL{ep(2)},
+		CompareWAL{ep(2), 3},
 	},
 	{
 		"differed from an earlier primary", "R298",
 		standby(followedRestart, detached, func(v *View) { v.WALMismatchEpoch = ep(1) }),
-		CompareWAL{ep(2)},
+		CompareWAL{ep(2), 3},
 	},
 	{
 		"has other WAL on a timeline with the primary's number", "R310",

@@ -57,8 +57,9 @@ var standbyRules = []NodeRule{
 		Why:  "the standby may have followed a primary without its agent; if the WAL is the same, no clone is needed",
 		When: Facts.mayShareUnrecordedTimeline,
 		Then: func(f Facts) (Action, fsm.Reason) {
-			return CompareWAL{f.Epoch}, becausef("Matriarch has no record of this node's timeline %d: comparing its "+
-				"WAL with that of primary %s", f.PG.Timeline, f.holderName())
+			return CompareWAL{f.Epoch, f.PG.Timeline},
+				becausef("Matriarch has no record of this node's timeline %d: comparing its WAL with that of "+
+					"primary %s", f.PG.Timeline, f.holderName())
 		},
 	},
 	{

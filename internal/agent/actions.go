@@ -73,7 +73,7 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 			return a.store.SetLineage(t.Group.TimelineEpochs())
 		})
 	case decide.CompareWAL:
-		return job{fsm.StateConfiguring, priorityRoutine, slowActionTimeout, bind(a.rebuilder.compareWAL, t, x.Epoch)}
+		return job{fsm.StateConfiguring, priorityRoutine, slowActionTimeout, bind(a.rebuilder.compareWAL, t, x)}
 	case decide.UnblockReplay:
 		return newShortJob(fsm.StateUnblockingReplay, a.cfg.Replayer.UnblockReplay)
 	case decide.ReconcileSlots:

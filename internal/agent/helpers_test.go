@@ -208,7 +208,7 @@ func (c fakeControl) SinceLeaderContact() time.Duration {
 
 type fakePeers struct{ *fixture }
 
-func (p fakePeers) CompareWAL(ctx context.Context, member fsm.Node) error {
+func (p fakePeers) CompareWAL(ctx context.Context, member fsm.Node, _ fsm.Timeline) error {
 	return p.call(ctx, "compare %s", member.ID)
 }
 

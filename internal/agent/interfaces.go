@@ -30,9 +30,10 @@ type Peers interface {
 	// RequestPledge asks a member to promise that it will not become primary for a limited time. It returns an error if
 	// the member refuses or does not answer.
 	RequestPledge(ctx context.Context, member fsm.Node, r decide.PledgeRequest) error
-	// CompareWAL returns nil if a member has all WAL of this node. The error wraps ErrWALMismatch if the WAL differs,
-	// or if either node cannot read it. After any other error, the call may be repeated.
-	CompareWAL(ctx context.Context, member fsm.Node) error
+	// CompareWAL returns nil if this node's WAL ends on timeline tl, and a member has all of it. The error wraps
+	// ErrWALMismatch if that is not so, or if either node cannot read its WAL. After any other error, the call may be
+	// repeated.
+	CompareWAL(ctx context.Context, member fsm.Node, tl fsm.Timeline) error
 }
 
 // ErrWALMismatch means that a member's WAL is not known to contain this node's.

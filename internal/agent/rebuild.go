@@ -43,7 +43,9 @@ type rebuilder struct {
 
 	recordedEpoch fsm.Epoch // the epoch in which the history got the reason for a clone that has not succeeded yet
 
-	mismatchEpoch atomic.Pointer[fsm.Epoch] // see decide.View.WALMismatchEpoch
+	comparedEpoch  fsm.Epoch                 // the epoch of the primary that compareWAL has asked last
+	comparingSince time.Time                 // when compareWAL first asked that primary
+	mismatchEpoch  atomic.Pointer[fsm.Epoch] // see decide.View.WALMismatchEpoch
 }
 
 func (r *rebuilder) initDB(ctx context.Context, t Topology) error {
@@ -101,22 +103,30 @@ func (r *rebuilder) confirmAndStop(ctx context.Context, group fsm.GroupID, e fsm
 	return r.stopper.stopAfterHook(ctx)
 }
 
-// compareWAL records the lineage of the primary of epoch e, if that primary has all WAL of this standby.
-func (r *rebuilder) compareWAL(ctx context.Context, t Topology, e fsm.Epoch) error {
-	comparison := r.peers.CompareWAL(ctx, t.ResolveNode(t.Group.Lease.Holder))
-	if comparison != nil && !errors.Is(comparison, ErrWALMismatch) {
-		return fmt.Errorf("could not compare this node's WAL with the primary's: %w", comparison)
+// comparisonTimeout is how long a standby tries to compare its WAL with a primary that does not answer. The standby is
+// then cloned, which needs only the primary's PostgreSQL port.
+const comparisonTimeout = 30 * time.Second
+
+// compareWAL records the primary's lineage if the primary has all WAL of this standby.
+func (r *rebuilder) compareWAL(ctx context.Context, t Topology, x decide.CompareWAL) error {
+	if r.comparedEpoch != x.Epoch {
+		r.comparedEpoch, r.comparingSince = x.Epoch, time.Now()
 	}
+	comparison := r.peers.CompareWAL(ctx, t.ResolveNode(t.Group.Lease.Holder), x.Timeline)
 	// The answer counts only if the member was still the primary of that epoch when it answered.
-	if err := r.confirmPrimary(ctx, t.Group.ID, e); err != nil {
+	if err := r.confirmPrimary(ctx, t.Group.ID, x.Epoch); err != nil {
+		r.comparedEpoch = fsm.Epoch{} // This node may be cut off, which says nothing about the primary.
 		return err
 	}
-	if comparison != nil {
-		r.log.Info("this node needs a clone", "reason", comparison)
-		r.mismatchEpoch.Store(&e)
-		return nil
+	if comparison == nil {
+		return r.store.SetLineage(t.Group.TimelineEpochs())
 	}
-	return r.store.SetLineage(t.Group.TimelineEpochs())
+	if !errors.Is(comparison, ErrWALMismatch) && time.Since(r.comparingSince) < comparisonTimeout {
+		return fmt.Errorf("could not compare this node's WAL with the primary's: %w", comparison)
+	}
+	r.log.Info("this node needs a clone", "reason", comparison)
+	r.mismatchEpoch.Store(&x.Epoch)
+	return nil
 }
 
 func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone, reason fsm.Reason) error {

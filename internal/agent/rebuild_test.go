@@ -83,17 +83,19 @@ func TestComparisonDecidesOnClone(t *testing.T) {
 	for _, c := range []struct {
 		name                 string
 		answer               error
+		wait                 time.Duration
 		isRecorded, isCloned bool
 	}{
-		{"the same WAL", nil, true, false},
-		{"other WAL", ErrWALMismatch, false, true},
-		{"no answer", errSilent, false, false},
+		{"the same WAL", nil, time.Second, true, false},
+		{"other WAL", ErrWALMismatch, time.Second, false, true},
+		{"no answer yet", errSilent, comparisonTimeout / 2, false, false},
+		{"no answer for long", errSilent, 2 * comparisonTimeout, false, true},
 	} {
 		withAgent(t, "b", func(b *fixture) {
 			onUnrecordedTimeline(b)
 			b.hooks["compare"] = func(context.Context) error { return c.answer }
 		}, func(b *fixture) {
-			time.Sleep(10 * time.Second)
+			time.Sleep(c.wait)
 			synctest.Wait()
 			if isRecorded := b.local.Lineage[3] == epochN(2); isRecorded != c.isRecorded {
 				t.Errorf("%s: the lineage is %v", c.name, b.local.Lineage)

@@ -52,10 +52,13 @@ type peers struct {
 }
 
 // CompareWAL compares the digest of this node's WAL with a member's digest at the same position (decision 126).
-func (p peers) CompareWAL(ctx context.Context, member fsm.Node) error {
+func (p peers) CompareWAL(ctx context.Context, member fsm.Node, tl fsm.Timeline) error {
 	own, err := p.wal.DigestAll(ctx)
 	if err != nil {
 		return cmp.Or(ctx.Err(), fmt.Errorf("%w: %w", agent.ErrWALMismatch, err))
+	}
+	if own.Timeline != tl {
+		return fmt.Errorf("%w: this node has no readable record on timeline %d", agent.ErrWALMismatch, tl)
 	}
 	other, err := admission.DigestWAL.Send(ctx, p, member, own.End)
 	if e, ok := errors.AsType[*transport.Error](err); ok && e.Code == transport.CodeInternal {

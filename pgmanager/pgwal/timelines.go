@@ -95,15 +95,27 @@ func (d *Dir) RemoveFilesOfKilledPromotion(ctx context.Context, l host.LocalStat
 	return nil
 }
 
-// isTimelineEmpty reports whether pg_wal is known to have no record after the start of a timeline.
+// isTimelineEmpty reports whether the segments of a timeline have only zero bytes after its fork point, as a promotion
+// creates them.
 func (d *Dir) isTimelineEmpty(tl fsm.Timeline, segmentSize uint64) bool {
-	f, err := d.openTimeline(tl, segmentSize)
-	if err != nil || len(f.history.Entries) == 0 {
+	h, historyErr := d.ReadHistory(tl)
+	entries, err := d.listFiles()
+	if historyErr != nil || err != nil || len(h.Entries) == 0 {
 		return false
 	}
-	defer f.Close()
-	fork := f.history.Entries[len(f.history.Entries)-1].End
-	return pgformat.WALEnd(fork, segmentSize, f.Read) == fork && f.Err == nil
+	fork := h.Entries[len(h.Entries)-1].End
+	for _, e := range entries {
+		timeline, start, isSegment := pgformat.ParseSegmentName(e.Name(), segmentSize)
+		if !isSegment || timeline != tl {
+			continue
+		}
+		segment, err := d.Host.Account.ReadFile(d.Host.WALPath(e.Name()), MaxSegmentSize)
+		afterFork := segment[min(int(max(fork, start)-start), len(segment)):]
+		if err != nil || slices.ContainsFunc(afterFork, func(b byte) bool { return b != 0 }) {
+			return false
+		}
+	}
+	return true
 }
 
 // hasHistory reports whether pg_wal has the history file of a timeline, or may have it.

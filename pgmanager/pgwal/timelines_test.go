@@ -56,6 +56,15 @@ func beginTimeline(n *pgtest.Node, last pgmanager.Observation) {
 	n.Must(n.Host.ReplaceFile(segmentPath(n, last.Timeline+1, last.Position), segment))
 }
 
+// writeHistory does the second step of a promotion to timeline tl, and returns the name of the history file.
+func writeHistory(n *pgtest.Node, tl fsm.Timeline, last pgmanager.Observation) string {
+	ancestors, err := os.ReadFile(n.Host.WALPath(pgformat.HistoryName(last.Timeline)))
+	n.Must(err)
+	history := fmt.Appendf(ancestors, "%d\t%s\tkilled\n", last.Timeline, last.Position)
+	n.Must(n.Host.ReplaceFile(n.Host.WALPath(pgformat.HistoryName(tl)), history))
+	return pgformat.HistoryName(tl)
+}
+
 func segmentPath(n *pgtest.Node, tl fsm.Timeline, lsn fsm.LSN) string {
 	return n.Host.WALPath(pgformat.SegmentName(tl, lsn, 16<<20))
 }
@@ -138,11 +147,7 @@ func TestKilledPromotionFollowsAnotherServer(t *testing.T) {
 func TestKilledPromotionLeavesNoHistoryFile(t *testing.T) {
 	p := pgtest.Primary(t)
 	s, before := cloneWithKilledPromotion(t, p)
-	ancestors, err := os.ReadFile(s.Host.WALPath(pgformat.HistoryName(before.Timeline)))
-	s.Must(err)
-	name := pgformat.HistoryName(before.Timeline + 1)
-	history := fmt.Appendf(ancestors, "%d\t%s\tkilled\n", before.Timeline, before.Position)
-	s.Must(s.Host.ReplaceFile(s.Host.WALPath(name), history))
+	name := writeHistory(s, before.Timeline+1, before)
 	p.SQL("CREATE TABLE public.missed AS SELECT 1")
 	p.Stop(syscall.SIGQUIT)
 	p.Start()
@@ -162,7 +167,21 @@ func TestKilledPromotionLeavesNoHistoryFile(t *testing.T) {
 	require.Equal(t, want, got)
 }
 
+// TestKilledPromotionAfterReservation checks that a server can start although its killed promotion skipped a number.
+func TestKilledPromotionAfterReservation(t *testing.T) {
+	s, before := cloneWithKilledPromotion(t, pgtest.Primary(t))
+	reserved, chosen := before.Timeline+1, before.Timeline+2
+	s.Must(s.WAL.ReserveTimelines([]fsm.Timeline{reserved}))
+	s.Must(os.Rename(segmentPath(s, reserved, before.Position), segmentPath(s, chosen, before.Position)))
+	name := writeHistory(s, chosen, before)
+
+	s.Start()
+	require.NoFileExists(t, s.Host.WALPath(name))
+	require.Equal(t, before.Timeline, s.Observe().Timeline)
+}
+
 // TestPromotionWithWALKeepsItsFiles kills a promotion after its first record, before pg_control names the new timeline.
+// The files must stay even if that record is unreadable.
 func TestPromotionWithWALKeepsItsFiles(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.Stop(syscall.SIGQUIT)
@@ -174,6 +193,11 @@ func TestPromotionWithWALKeepsItsFiles(t *testing.T) {
 	p.Promote()
 	p.Stop(syscall.SIGQUIT)
 	p.Must(os.WriteFile(controlFile, control, 0o600))
+	segment, err := os.OpenFile(segmentPath(p, before.Timeline+1, before.Position), os.O_WRONLY, 0)
+	p.Must(err)
+	defer segment.Close()
+	_, err = segment.WriteAt(make([]byte, 8), int64(before.Position%(16<<20)))
+	p.Must(err)
 
 	p.Must(p.WAL.RemoveFilesOfKilledPromotion(p.Ctx(), host.LocalState{}))
 	require.FileExists(t, p.Host.WALPath(pgformat.HistoryName(before.Timeline+1)))

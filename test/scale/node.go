@@ -274,7 +274,7 @@ func isGroupReady(s *fsm.State, id fsm.GroupID) bool {
 
 type peers struct{ client *transport.Client }
 
-func (peers) CompareWAL(context.Context, fsm.Node) error { return agent.ErrWALMismatch }
+func (peers) CompareWAL(context.Context, fsm.Node, fsm.Timeline) error { return agent.ErrWALMismatch }
 
 func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	return p.client.Call(ctx, to.Peer, string(to.ID), agent.Pledge.Name, r, &struct{}{})

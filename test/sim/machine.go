@@ -355,7 +355,7 @@ func (c control) SinceLeaderContact() time.Duration {
 }
 
 // CompareWAL copies a member's data directory over the network, and looks for this node's last record in it.
-func (c control) CompareWAL(ctx context.Context, member fsm.Node) error {
+func (c control) CompareWAL(ctx context.Context, member fsm.Node, _ fsm.Timeline) error {
 	m := c.p.m
 	got, err := executor{s: m.server, g: &c.p.gate}.fetch(ctx, member, c.p.node.State().Groups[m.group].Epoch)
 	c.p.gate.pass()
