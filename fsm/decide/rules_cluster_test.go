@@ -381,6 +381,11 @@ var clusterExamples = []struct {
 		"unhealthy, and a failover is requested",
 		"C136", election(held, walHangs, manualFailover("b", false)), "RevokeLease{Epoch:1.1",
 	},
+	{"hung in its promotion, and the former primary is up", "C136", election(held, walHangs, takesOverFromB), "Revoke"},
+	{
+		"hung in its promotion, and the former primary is down", "C138",
+		election(held, walHangs, takesOverFromB, setRole("b", "")), "",
+	},
 	{"unhealthy, and a scheduled switchover is due", "C136", election(held, walHangs, switchoverDue), "Revoke"},
 	{
 		"unhealthy, but failover_on_unhealthy is off",
@@ -991,6 +996,14 @@ func asynchronous(v *GroupView) { v.Group.Mode, v.Group.Sync.Sets = fsm.Off, []f
 func becomesAsynchronous(v *GroupView) { v.Group.Mode = fsm.Off }
 
 func walHangs(v *GroupView) { withFault("a", fsm.FaultWALHangs)(v) }
+
+// takesOverFromB makes b the last primary. Its only synchronous standby was a, which is not promoted yet.
+func takesOverFromB(v *GroupView) {
+	g := &v.Group
+	g.Epoch, g.Lease.Epoch = ep(2), ep(2)
+	g.Grants = []fsm.Grant{{Epoch: ep(1), Holder: "b", Timeline: 2, Parent: 1}, {Epoch: ep(2), Holder: "a"}}
+	g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "a"), fsm.NewSyncSet(1, "b")}
+}
 
 func hungForAMinute(v *GroupView) {
 	walHangs(v)

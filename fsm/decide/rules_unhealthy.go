@@ -128,7 +128,11 @@ func (f GroupFacts) replacementObstacle() fsm.Reason {
 		return becausef("no standby can take over%s", whyNot)
 	case !StillAcceptsWrites(f.holderFault()):
 		isDown := func(id fsm.NodeID) bool { return f.State.Nodes[id].Report.Role != fsm.RoleStandby }
-		return f.explainShortfall(slices.DeleteFunc(f.liveStandbys(), isDown))
+		standbys := slices.DeleteFunc(f.liveStandbys(), isDown)
+		if slices.Contains(standbys, lastWriter(f.Group)) { // The holder has not finished its promotion.
+			return fsm.Reason{}
+		}
+		return f.explainShortfall(standbys)
 	case f.State.PausesClients():
 		return becausef("a switchover of another group is in progress")
 	case f.triedSwitchover():

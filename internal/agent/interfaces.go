@@ -114,6 +114,9 @@ type Replayer interface {
 	UnblockReplay(ctx context.Context) error
 }
 
+// SilentSenderLimit is how long a new primary waits for replies from a standby that its commits do not need.
+const SilentSenderLimit = 3 * time.Second
+
 // Promoter performs the steps before and after the sentinel's promotion of the server.
 type Promoter interface {
 	// PreparePromotion drops the logical slots that were not completely synchronized to this standby, which must have

@@ -160,7 +160,9 @@ func (p *promoter) confirmSyncSet(ctx context.Context, t Topology, x decide.Conf
 	waitCtx, cancel := poll.While(ctx, func() bool {
 		view := p.snapshot.Load().View
 		view.Job = ""
-		return time.Since(began) < minConfirmWait || reflect.DeepEqual(decide.Node(view).Action, x)
+		// The commit would wait forever if a user had made synchronous_standby_names name other standbys since.
+		isStillWanted := view.Conf.Equal(x.Conf) && reflect.DeepEqual(decide.Node(view).Action, x)
+		return time.Since(began) < minConfirmWait || isStillWanted
 	})
 	defer cancel()
 	if err := p.awaitSyncStandbys(waitCtx, t, x); err != nil {

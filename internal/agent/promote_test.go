@@ -79,6 +79,23 @@ func TestConfirmWaitsUntilCommitsAreSynchronous(t *testing.T) {
 	})
 }
 
+// TestWaitForStandbysEndsAfterOverride lets a user name an unknown standby while a new primary makes its first commit.
+func TestWaitForStandbysEndsAfterOverride(t *testing.T) {
+	withAgent(t, "a", func(b *fixture) {
+		asPrimary(b)
+		b.obs.PG.Senders = nil
+		b.updateGroup(func(g *fsm.Group) { g.Sync = fsm.SyncState{Sets: []fsm.SyncSet{{}}} })
+		b.hooks["commit"] = hang
+	}, func(b *fixture) {
+		time.Sleep(5 * minConfirmWait)
+		commits := b.count("commit")
+		require.NotZero(b.t, commits)
+		b.update(func() { b.obs.Conf.Sync = fsm.NewSyncSet(1, "unknown") })
+		time.Sleep(5 * minConfirmWait)
+		require.Equal(b.t, commits+1, b.count("commit"), "the setting was not restored: %v", b.calls)
+	})
+}
+
 // TestWaitForStandbysEndsForAnotherAction checks that a wait for a slow standby goes on, but only until the standby's
 // slot is invalidated.
 func TestWaitForStandbysEndsForAnotherAction(t *testing.T) {

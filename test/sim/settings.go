@@ -265,7 +265,13 @@ func (h executor) PassSyncBarrier(ctx context.Context, r agent.Topology, c decid
 	if err := p.query(ctx, p.canFlush); err != nil {
 		return err
 	}
-	for !h.haveSendersReloaded(p, before) {
+	for began := time.Now(); !h.haveSendersReloaded(p, before); {
+		for s, had := range before {
+			isSilent := s.replies < had+2 && time.Since(began) > agent.SilentSenderLimit
+			if isSilent && !r.Group.IsOpen() && !c.Sync.Has(s.node) {
+				s.cancel()
+			}
+		}
 		p.writeMarker()
 		p.w.mu.Unlock()
 		err := sleep(ctx, 10*time.Millisecond)

@@ -78,6 +78,9 @@ func (p *Promoter) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline,
 // has exited, was started after the reload, or has processed two replies from its standby since the reload. Second, it
 // reads the current WAL position, and waits until the required number of synchronous standbys have flushed the WAL up
 // to that position.
+//
+// While clients wait for a new primary, a standby outside the new set gets only agent.SilentSenderLimit to reply.
+// Its walsender is then terminated.
 func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c decide.Conf) error {
 	if c.Sync.K == 0 {
 		return nil
@@ -93,7 +96,7 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 		}
 	}
 	var target fsm.LSN
-	isReloaded := len(lastReply) == 0
+	isReloaded, began := len(lastReply) == 0, time.Now()
 	for {
 		if target == 0 {
 			lsn, err := p.pg.Server.MarkWAL(ctx) // New WAL makes the standbys reply. An idle one replies once a second.
@@ -112,6 +115,12 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 			return fmt.Errorf("synchronous_standby_names is %q, expected %q", o.SyncNames, syncNames(t, c))
 		}
 		isReloaded = isReloaded || haveSendersReloaded(o.Senders, lastReply, replies)
+		if !isReloaded && !t.Group.IsOpen() && time.Since(began) > agent.SilentSenderLimit {
+			silent := listSilentSenders(t, c.Sync.S, o, lastReply, replies)
+			if err := p.pg.Host.Postmaster.TerminateWALSendersByPID(ctx, silent); err != nil {
+				return err
+			}
+		}
 		if target != 0 && countFlushed(t, c.Sync.S, o, target) >= c.Sync.K {
 			return nil
 		}
@@ -152,6 +161,23 @@ func haveSendersReloaded(senders []pgmanager.Sender, lastReply map[int]time.Time
 		ok = ok && replies[s.PID] >= 2
 	}
 	return ok
+}
+
+// listSilentSenders returns the PIDs of the walsenders for which haveSendersReloaded still waits, except those of the
+// needed standbys.
+func listSilentSenders(
+	t agent.Topology, needed []fsm.NodeID, o pgmanager.Observation, lastReply map[int]time.Time, replies map[int]int,
+) (pids []int) {
+	for pid := range lastReply {
+		isNeeded := slices.ContainsFunc(needed, func(id fsm.NodeID) bool {
+			s, ok := findSender(t.ResolveNode(id), t.Group.Epoch, o)
+			return ok && s.PID == pid
+		})
+		if replies[pid] < 2 && !isNeeded {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
 }
 
 // countFlushed returns how many of the standbys have flushed the WAL up to target.

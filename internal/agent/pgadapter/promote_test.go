@@ -1,12 +1,48 @@
 package pgadapter
 
 import (
+	"os"
+	"slices"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/agent"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/pgformat"
+	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/pgtest"
 )
+
+// TestBarrierTerminatesSilentSender suspends the walreceiver of a standby that only an older synchronous set names.
+func TestBarrierTerminatesSilentSender(t *testing.T) {
+	p, e := pgtest.Primary(t), pgtest.Epoch(1)
+	needed, silent := pgtest.Clone(t, p, e), pgtest.Clone(t, p, e)
+	conf := decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(1, needed.ID)}
+	topology := agent.Topology{
+		Members: []fsm.Node{needed.Member(), silent.Member()},
+		Group:   fsm.Group{Epoch: e, Sync: fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, silent.ID), conf.Sync}}},
+	}
+	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, SyncNames: syncNames(topology, conf)})
+	neededSender, isConnected := findSender(needed.Member(), e, p.Observe())
+	require.True(t, isConnected)
+	receivers, err := silent.Host.Postmaster.FindChildren("walreceiver")
+	p.Must(err)
+	p.Must(syscall.Kill(receivers[0], syscall.SIGSTOP))
+	defer syscall.Kill(receivers[0], syscall.SIGCONT) //nolint:errcheck // The server is stopped afterwards anyway.
+
+	promoter := Promoter{server: server{pg: p.Instance}}
+	p.Must(promoter.PassSyncBarrier(p.Ctx(), topology, conf))
+	require.True(t, slices.ContainsFunc(p.Observe().Senders,
+		func(s pgmanager.Sender) bool { return s.PID == neededSender.PID }), "the needed walsender was terminated")
+	serverLog, err := os.ReadFile(p.Host.ServerLogFile)
+	p.Must(err)
+	require.Contains(t, string(serverLog), "due to administrator command", "the walsender ran into its timeout")
+}
 
 // TestHaveSendersReloaded checks that a walsender counts as reloaded only after two new replies. A walsender that
 // started after the reload already has the new setting.
