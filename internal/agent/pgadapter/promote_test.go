@@ -33,7 +33,7 @@ func TestBarrierTerminatesSilentSender(t *testing.T) {
 	receivers, err := silent.Host.Postmaster.FindChildren("walreceiver")
 	p.Must(err)
 	p.Must(syscall.Kill(receivers[0], syscall.SIGSTOP))
-	defer syscall.Kill(receivers[0], syscall.SIGCONT) //nolint:errcheck // The server is stopped afterwards anyway.
+	defer syscall.Kill(receivers[0], syscall.SIGCONT)
 
 	promoter := Promoter{server: server{pg: p.Instance}}
 	p.Must(promoter.PassSyncBarrier(p.Ctx(), topology, conf))
