@@ -96,8 +96,9 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 		}
 	}
 	var target fsm.LSN
-	isReloaded, began := len(lastReply) == 0, time.Now()
-	for {
+	var asked time.Time // when the standbys had been given the WAL for two replies
+	isReloaded := len(lastReply) == 0
+	for round := 1; ; round++ {
 		if target == 0 {
 			lsn, err := p.pg.Server.MarkWAL(ctx) // New WAL makes the standbys reply. An idle one replies once a second.
 			if err != nil {
@@ -107,6 +108,9 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 				target = lsn
 			}
 		}
+		if round <= 2 { // The time that the primary's own disk takes does not count as a standby's silence.
+			asked = time.Now()
+		}
 		o, err = p.observeReachable(ctx)
 		if err != nil {
 			return err
@@ -115,7 +119,7 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 			return fmt.Errorf("synchronous_standby_names is %q, expected %q", o.SyncNames, syncNames(t, c))
 		}
 		isReloaded = isReloaded || haveSendersReloaded(o.Senders, lastReply, replies)
-		if !isReloaded && !t.Group.IsOpen() && time.Since(began) > agent.SilentSenderLimit {
+		if !isReloaded && !t.Group.IsOpen() && time.Since(asked) > agent.SilentSenderLimit {
 			silent := listSilentSenders(t, c.Sync.S, o, lastReply, replies)
 			if err := p.pg.Host.Postmaster.TerminateWALSendersByPID(ctx, silent); err != nil {
 				return err
@@ -137,9 +141,14 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 // must not wait for those clients, because they may never reply.
 func mayReleaseCommits(t agent.Topology, s pgmanager.Sender) bool {
 	return s.SyncState != "async" || slices.ContainsFunc(t.Group.Sync.Sets, func(p fsm.SyncSet) bool {
-		return slices.ContainsFunc(p.S, func(id fsm.NodeID) bool {
-			return strings.EqualFold(s.AppName, pgformat.AppName(t.ResolveNode(id), t.Group.Epoch))
-		})
+		return isNamedIn(t, p.S, s)
+	})
+}
+
+// isNamedIn reports whether a walsender, in any state, has the application_name of one of the standbys.
+func isNamedIn(t agent.Topology, standbys []fsm.NodeID, s pgmanager.Sender) bool {
+	return slices.ContainsFunc(standbys, func(id fsm.NodeID) bool {
+		return strings.EqualFold(s.AppName, pgformat.AppName(t.ResolveNode(id), t.Group.Epoch))
 	})
 }
 
@@ -168,13 +177,10 @@ func haveSendersReloaded(senders []pgmanager.Sender, lastReply map[int]time.Time
 func listSilentSenders(
 	t agent.Topology, needed []fsm.NodeID, o pgmanager.Observation, lastReply map[int]time.Time, replies map[int]int,
 ) (pids []int) {
-	for pid := range lastReply {
-		isNeeded := slices.ContainsFunc(needed, func(id fsm.NodeID) bool {
-			s, ok := findSender(t.ResolveNode(id), t.Group.Epoch, o)
-			return ok && s.PID == pid
-		})
-		if replies[pid] < 2 && !isNeeded {
-			pids = append(pids, pid)
+	for _, s := range o.Senders {
+		_, isTracked := lastReply[s.PID]
+		if isTracked && replies[s.PID] < 2 && !isNamedIn(t, needed, s) {
+			pids = append(pids, s.PID)
 		}
 	}
 	return pids

@@ -44,6 +44,29 @@ func TestBarrierTerminatesSilentSender(t *testing.T) {
 	require.Contains(t, string(serverLog), "due to administrator command", "the walsender ran into its timeout")
 }
 
+// TestListSilentSenders checks which walsenders the barrier may terminate.
+func TestListSilentSenders(t *testing.T) {
+	for name, tc := range map[string]struct {
+		standby fsm.NodeID
+		state   string
+		replies int
+		want    []int
+	}{
+		"an unneeded standby without a reply": {third, "streaming", 0, []int{1}},
+		"an unneeded standby with one reply":  {third, "streaming", 1, []int{1}},
+		"an unneeded standby that replies":    {third, "streaming", 2, nil},
+		"a needed standby":                    {other, "streaming", 0, nil},
+		"a needed standby that is connecting": {other, "startup", 0, nil},
+	} {
+		s := sender(tc.standby, epoch(2))
+		s.PID, s.State = 1, tc.state
+		o := pgmanager.Observation{Senders: []pgmanager.Sender{s, {PID: 2, AppName: "pg_receivewal"}}}
+		got := listSilentSenders(testTopology(), []fsm.NodeID{other}, o,
+			map[int]time.Time{1: {}}, map[int]int{1: tc.replies})
+		require.Equal(t, tc.want, got, name)
+	}
+}
+
 // TestHaveSendersReloaded checks that a walsender counts as reloaded only after two new replies. A walsender that
 // started after the reload already has the new setting.
 func TestHaveSendersReloaded(t *testing.T) {
