@@ -63,6 +63,9 @@ func (d *Dir) RemoveReservations() error {
 // RemoveFilesOfKilledPromotion removes the segment and the history file that a promotion has created, if the server was
 // killed before it wrote any WAL on the new timeline. The server must be stopped. That segment only copies WAL of the
 // former timeline, but recovery would use both files as soon as another server chose the same timeline number.
+//
+// A new timeline's segment without a history file is removed unread, because PostgreSQL makes that file durable before
+// it writes or receives WAL on the timeline.
 func (d *Dir) RemoveFilesOfKilledPromotion(ctx context.Context, l host.LocalState) error {
 	c, err := d.Host.ControlData(ctx)
 	if err != nil {
@@ -110,7 +113,7 @@ func (d *Dir) isTimelineEmpty(tl fsm.Timeline, segmentSize uint64) bool {
 			continue
 		}
 		segment, err := d.Host.Account.ReadFile(d.Host.WALPath(e.Name()), MaxSegmentSize)
-		afterFork := segment[min(int(max(fork, start)-start), len(segment)):]
+		afterFork := segment[min(max(fork, start)-start, fsm.LSN(len(segment))):]
 		if err != nil || slices.ContainsFunc(afterFork, func(b byte) bool { return b != 0 }) {
 			return false
 		}

@@ -204,6 +204,19 @@ func TestPromotionWithWALKeepsItsFiles(t *testing.T) {
 	require.FileExists(t, segmentPath(p, before.Timeline+1, before.Position))
 }
 
+// TestKilledPromotionWithDistantFork checks that a history file cannot crash the agent with an impossible position.
+func TestKilledPromotionWithDistantFork(t *testing.T) {
+	p := pgtest.Primary(t)
+	o := p.Observe()
+	p.Stop(syscall.SIGINT)
+	history := fmt.Sprintf("%d\tFFFFFFFF/0\tno reason\n", o.Timeline)
+	p.Must(os.WriteFile(p.Host.WALPath(pgformat.HistoryName(o.Timeline+1)), []byte(history), 0o644))
+	p.Must(os.Link(segmentPath(p, o.Timeline, o.Position), segmentPath(p, o.Timeline+1, o.Position)))
+
+	p.Must(p.WAL.RemoveFilesOfKilledPromotion(p.Ctx(), host.LocalState{}))
+	require.FileExists(t, segmentPath(p, o.Timeline, o.Position))
+}
+
 // TestTwoPromotionsInOneSegment checks that a standby catches up after it has missed both promotions.
 func TestTwoPromotionsInOneSegment(t *testing.T) {
 	p := pgtest.Primary(t)

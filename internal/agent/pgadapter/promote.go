@@ -29,6 +29,8 @@ const (
 	walPinDuration = 3 * time.Second
 	// walPinReserve is the free space, in bytes, for the WAL that is written while pinned segments occupy their blocks.
 	walPinReserve = 2 << 30
+	// repliesAfterReload is how many replies prove that a walsender has reloaded. See haveSendersReloaded.
+	repliesAfterReload = 2
 )
 
 // PreparePromotion prepares this standby for its promotion. It drops the logical slots that were not completely
@@ -96,7 +98,7 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 		}
 	}
 	var target fsm.LSN
-	var asked time.Time // when the standbys had been given the WAL for two replies
+	var asked time.Time // when the primary had flushed the WAL that the standbys must reply to
 	isReloaded := len(lastReply) == 0
 	for round := 1; ; round++ {
 		if target == 0 {
@@ -108,7 +110,7 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 				target = lsn
 			}
 		}
-		if round <= 2 { // The time that the primary's own disk takes does not count as a standby's silence.
+		if round <= repliesAfterReload { // The time that the primary's own disk takes is not a standby's silence.
 			asked = time.Now()
 		}
 		o, err = p.observeReachable(ctx)
@@ -141,14 +143,9 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 // must not wait for those clients, because they may never reply.
 func mayReleaseCommits(t agent.Topology, s pgmanager.Sender) bool {
 	return s.SyncState != "async" || slices.ContainsFunc(t.Group.Sync.Sets, func(p fsm.SyncSet) bool {
-		return isNamedIn(t, p.S, s)
-	})
-}
-
-// isNamedIn reports whether a walsender, in any state, has the application_name of one of the standbys.
-func isNamedIn(t agent.Topology, standbys []fsm.NodeID, s pgmanager.Sender) bool {
-	return slices.ContainsFunc(standbys, func(id fsm.NodeID) bool {
-		return strings.EqualFold(s.AppName, pgformat.AppName(t.ResolveNode(id), t.Group.Epoch))
+		return slices.ContainsFunc(p.S, func(id fsm.NodeID) bool {
+			return strings.EqualFold(s.AppName, pgformat.AppName(t.ResolveNode(id), t.Group.Epoch))
+		})
 	})
 }
 
@@ -167,20 +164,23 @@ func haveSendersReloaded(senders []pgmanager.Sender, lastReply map[int]time.Time
 			lastReply[s.PID] = s.ReplyTime
 			replies[s.PID]++
 		}
-		ok = ok && replies[s.PID] >= 2
+		ok = ok && replies[s.PID] >= repliesAfterReload
 	}
 	return ok
 }
 
-// listSilentSenders returns the PIDs of the walsenders for which haveSendersReloaded still waits, except those of the
-// needed standbys.
+// listSilentSenders returns the PIDs of the walsenders for which haveSendersReloaded still waits, except those that
+// stream to the needed standbys. A walsender that has not begun to stream may be left from a broken connection.
 func listSilentSenders(
 	t agent.Topology, needed []fsm.NodeID, o pgmanager.Observation, lastReply map[int]time.Time, replies map[int]int,
 ) (pids []int) {
-	for _, s := range o.Senders {
-		_, isTracked := lastReply[s.PID]
-		if isTracked && replies[s.PID] < 2 && !isNamedIn(t, needed, s) {
-			pids = append(pids, s.PID)
+	for pid := range lastReply {
+		isNeeded := slices.ContainsFunc(needed, func(id fsm.NodeID) bool {
+			s, ok := findSender(t.ResolveNode(id), t.Group.Epoch, o)
+			return ok && s.PID == pid
+		})
+		if replies[pid] < repliesAfterReload && !isNeeded {
+			pids = append(pids, pid)
 		}
 	}
 	return pids

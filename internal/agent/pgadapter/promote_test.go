@@ -56,7 +56,7 @@ func TestListSilentSenders(t *testing.T) {
 		"an unneeded standby with one reply":  {third, "streaming", 1, []int{1}},
 		"an unneeded standby that replies":    {third, "streaming", 2, nil},
 		"a needed standby":                    {other, "streaming", 0, nil},
-		"a needed standby that is connecting": {other, "startup", 0, nil},
+		"a needed standby that never streams": {other, "startup", 0, []int{1}},
 	} {
 		s := sender(tc.standby, epoch(2))
 		s.PID, s.State = 1, tc.state
