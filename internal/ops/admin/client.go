@@ -194,19 +194,21 @@ func (c *Client) queryFirstResponder(ctx context.Context) (reply, error) {
 	return reply{}, c.explainNoAnswer(errs)
 }
 
-// checkHasState returns an error if a node's status contains no copy of the cluster state, so that the caller can try
-// another node. It accepts an empty state from a node that 'matriarch recover' has left out of the recovered cluster,
-// because no other node would answer in that node's place.
+// errNoLeader means that a node has answered, but needs a Raft leader before it can show the cluster state.
+var errNoLeader = errors.New("is waiting for a Raft leader")
+
+// checkHasState returns an error that wraps errNoLeader if a node's status contains no copy of the cluster state, so
+// that the caller can try another node. It accepts an empty state from a node that 'matriarch recover' has left out of
+// the recovered cluster, because no other node would answer in that node's place.
 func checkHasState(p statedir.Peer, st view.Status) error {
+	name := cmp.Or(p.Name, p.Addr)
 	switch {
 	case st.State != nil && (st.State.Cluster.ID != "" || st.Superseded != nil):
 		return nil
 	case len(st.LogLoss) > 0:
-		return message.Errorf("%s has no copy of the cluster state yet: %s, and no Raft leader has sent the missing "+
-			"entries;"+
-			"\nHINT: see 'matriarch runbook lost-majority'", p.Addr, st.DescribeLogLoss())
+		return fmt.Errorf("%s %w to send missing entries: %s", name, errNoLeader, st.DescribeLogLoss())
 	}
-	return fmt.Errorf("%s has no copy of the cluster state yet: it has had no contact with a Raft leader", p.Addr)
+	return fmt.Errorf("%s has started, and %w", name, errNoLeader)
 }
 
 // explainNoAnswer returns the error for the case that no node returned a status.
@@ -226,6 +228,13 @@ func (c *Client) explainNoAnswer(errs []error) error {
 	var tried []string
 	for _, p := range c.peers {
 		tried = append(tried, strings.TrimSpace(p.Name+" "+p.Addr))
+	}
+	for _, err := range errs {
+		if errors.Is(err, errNoLeader) {
+			return message.Errorf("%w:\nDETAIL: a leader needs a majority of the voters; tried %s;"+
+				"\nHINT: start Matriarch on the other hosts, or see 'matriarch runbook lost-majority'",
+				err, strings.Join(tried, ", "))
+		}
 	}
 	return message.Errorf("no node of the cluster answered:\nDETAIL: tried %s (%w);\nHINT: %s",
 		strings.Join(tried, ", "), errs[0], hint)

@@ -314,6 +314,24 @@ func TestStatusErrorNamesUnreachableNodes(t *testing.T) {
 	require.ErrorIs(t, err, statedir.ErrNotMember)
 }
 
+// TestStatusOfFirstNodeAfterPowerFailure checks that a running node without a majority is not reported as stopped.
+func TestStatusOfFirstNodeAfterPowerFailure(t *testing.T) {
+	ca, err := pki.NewCA(clusterID, time.Now())
+	require.NoError(t, err)
+	cfg := newHostConfig(t, ca, viewtest.Coord1)
+	cfg.Listen = serveNode(t, cfg, &fakeNode{st: view.Status{State: &fsm.State{}}})
+	peers := []statedir.Peer{{ID: viewtest.Work1, Name: "work1-1", Addr: "127.0.0.1:2"}}
+	require.NoError(t, statedir.Dir(cfg.StateDir).SavePeers(peers))
+	c, err := admin.Open(cfg)
+	require.NoError(t, err)
+	defer c.Close()
+	_, err = c.Status(t.Context())
+	for _, want := range []string{"has started, and is waiting for a Raft leader", "work1-1", "lost-majority"} {
+		require.ErrorContains(t, err, want)
+	}
+	require.NotContains(t, err.Error(), "systemctl status")
+}
+
 func TestStatusJSONRoundTrip(t *testing.T) {
 	want := viewtest.Status(viewtest.Coord1).WithoutSecrets()
 	b, err := json.Marshal(want)
