@@ -17,6 +17,10 @@ import (
 // maxPointAge is the age, in intervals of restore_point_every, from which the standby site counts as not ready.
 const maxPointAge = 5
 
+// reportDelay is how long a commit may take to appear in the stored report of a primary that sends keepalives. It is a
+// generous multiple of the interval at which the Raft leader stores WAL positions.
+const reportDelay = 15 * time.Second
+
 // Sites describes a cluster's sites, and what a site failover would do now.
 type Sites struct {
 	Active       string   `json:"active"`
@@ -156,6 +160,10 @@ func NewSites(st Status) Sites {
 	}
 	plan, obstacles := decide.PlanSiteFailover(s, stored, false)
 	v = DescribeSites(s, stored, plan, append(obstacles, promised...))
+	// An idle primary makes no commit, so the time of the last one would overstate the loss.
+	if recently := st.At.Add(-reportDelay); st.isSiteCaughtUp(v) && v.KeptUntil.Before(recently) {
+		v.KeptUntil = recently
+	}
 	for _, id := range v.Omitted {
 		if slices.Contains(decide.ListUnprotectedGroups(s), id) {
 			v.Warnings = append(v.Warnings, DescribeUnprotectedGroup(s, id))
@@ -170,6 +178,20 @@ func NewSites(st Status) Sites {
 		v.Warnings = append(v.Warnings, fmt.Sprintf("it is more than %d MB behind", lagLimit>>20))
 	}
 	return v
+}
+
+// isSiteCaughtUp reports whether the only candidate streams from a working primary, and has all WAL that the primary
+// has reported.
+func (st Status) isSiteCaughtUp(v Sites) bool {
+	if v.NeedsPoint || len(v.Candidates) != 1 {
+		return false
+	}
+	c := v.Candidates[0]
+	g := st.State.Groups[c.Group]
+	candidate, _ := st.State.NodeByName(c.Name)
+	_, isSilent := st.Silence(g.Lease.Holder)
+	isPositionKnown := g.IsOpen() && !isSilent && st.State.Nodes[g.Lease.Holder].Report.Replay != 0
+	return isPositionKnown && candidate.Report.StreamsIn(g.Epoch) && c.MissingBytes == 0
 }
 
 // findReportedWAL returns the WAL of a node that follows its primary, and otherwise the zero value.
