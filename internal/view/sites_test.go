@@ -30,7 +30,9 @@ func TestPossibleLossOfIdlePrimary(t *testing.T) {
 		"behind":              {report(primary, func(r *fsm.Report) { r.Replay++ }), time.Hour},
 		"an unknown position": {report(primary, func(r *fsm.Report) { r.Replay = 0 }), time.Hour},
 		"a silent primary":    {func(st *view.Status) { st.SinceKeepalive[primary] = time.Minute }, time.Hour},
-		"not streaming":       {report(candidate, func(r *fsm.Report) { r.State = fsm.StateArchiveRecovery }), time.Hour},
+		"not streaming": {
+			report(candidate, func(r *fsm.Report) { r.State = fsm.StateArchiveRecovery }), time.Hour,
+		},
 	} {
 		st := viewtest.Healthy()
 		st.State.Cluster.Settings.Citus = false

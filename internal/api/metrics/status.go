@@ -114,7 +114,7 @@ func collectCluster(e emitter, st view.Status) {
 			loss = max(st.At.Sub(v.KeptUntil), 0).Seconds()
 		}
 		e.withLabel("site", v.Standby).gauge("matriarch_site_possible_loss_seconds", loss,
-			"Age of the newest commit that a failover to the standby site would keep, +Inf if that is unknown.")
+			"Age of the time up to which a failover to the standby site would keep all commits, +Inf if unknown.")
 	}
 	for _, g := range c.Groups {
 		group := e.withLabel("group", groupLabel(g.ID))
