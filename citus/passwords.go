@@ -31,6 +31,17 @@ func hidePasswords(ctx context.Context, tx pgx.Tx) error {
 	return metadata.Wrap(err, "could not enable row security on pg_dist_authinfo")
 }
 
+// changeAuthinfo runs change in a transaction that excludes other writers of pg_dist_authinfo, but no readers. The Raft
+// leader copies a row to the workers as soon as the coordinator has it, and would collide with the row's own writer.
+func changeAuthinfo(ctx context.Context, c *pgx.Conn, change func(pgx.Tx) error) error {
+	return pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, "LOCK pg_dist_authinfo IN SHARE ROW EXCLUSIVE MODE"); err != nil {
+			return metadata.Wrap(err, "could not lock pg_dist_authinfo")
+		}
+		return change(tx)
+	})
+}
+
 // writeAuthinfo stores a role's row for all nodes, or deletes it if info is empty. It sends the row as COPY data,
 // because statements and their parameters can appear in the server log and in the statistics of extensions.
 func writeAuthinfo(ctx context.Context, tx pgx.Tx, role, info string) error {
@@ -56,7 +67,7 @@ func StoreLocalPassword(ctx context.Context, c *pgx.Conn, role, password string)
 		return err
 	}
 	info := pgformat.Conninfo{"password": password}.String()
-	return pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error { return writeAuthinfo(ctx, tx, role, info) })
+	return changeAuthinfo(ctx, c, func(tx pgx.Tx) error { return writeAuthinfo(ctx, tx, role, info) })
 }
 
 // copyPasswords copies the rows of pg_dist_authinfo from one primary's database to another. It changes no existing
@@ -78,7 +89,7 @@ func (r *round) copyPasswords(ctx context.Context, from, to plan.Endpoint) error
 	if err := pgxutil.ResumeLogging(ctx, target.Conn); err != nil {
 		return err
 	}
-	return pgx.BeginFunc(ctx, target, func(tx pgx.Tx) error {
+	return changeAuthinfo(ctx, target.Conn, func(tx pgx.Tx) error {
 		roles, err := metadata.Collect(ctx, tx, func(name *string) []any { return []any{name} },
 			`SELECT rolname::text FROM pg_roles WHERE rolname = ANY ($1::text[]) AND NOT `+pgformat.IsOwnRoleSQL+`
 			AND rolname NOT IN (SELECT rolename FROM pg_dist_authinfo)`, slices.Collect(maps.Keys(infos)))
@@ -124,7 +135,7 @@ func (adm *Admin) SetPassword(ctx context.Context, want plan.Wanted, role, passw
 	for _, g := range groups { // The coordinator is the first.
 		at := want.Primaries[g].Addr
 		err := adm.Dialer.Inspect(ctx, at, want.Database, func(ctx context.Context, c *pgx.Conn) error {
-			return pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
+			return changeAuthinfo(ctx, c, func(tx pgx.Tx) error {
 				if err := checkOperatorRole(ctx, tx, role); err != nil {
 					return err
 				}

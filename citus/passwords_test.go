@@ -1,12 +1,14 @@
 package citus_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/citus"
 	"matriarch/test/harness/citustest"
 )
 
@@ -69,4 +71,26 @@ func TestReaderOfAllDataSeesNoPassword(t *testing.T) {
 				"DO $$ BEGIN ASSERT NOT EXISTS (SELECT FROM %s r WHERE r::text ~ 'password=hidden'); END $$", table))
 		}
 	}
+}
+
+// TestPasswordIsStoredDuringCopy checks that two writers of the same row of pg_dist_authinfo do not collide.
+func TestPasswordIsStoredDuringCopy(t *testing.T) {
+	t.Parallel()
+	s := citustest.NewCluster(t, 0).Servers[0]
+	s.Exec(citustest.AppDB, "CREATE ROLE shop")
+	copier, writer := s.Session(citustest.AppDB), s.Session(citustest.AppDB)
+	_, err := copier.Exec(t.Context(), "BEGIN; INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password=old')")
+	require.NoError(t, err)
+	stored := make(chan error, 1)
+	go func() { stored <- citus.StoreLocalPassword(t.Context(), writer, "shop", "new") }()
+	s.Eventually("the second writer waits", func(context.Context) (isWaiting bool) {
+		s.Get(citustest.AppDB, &isWaiting, "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)")
+		return isWaiting
+	})
+	_, err = copier.Exec(t.Context(), "COMMIT")
+	require.NoError(t, err)
+	require.NoError(t, <-stored)
+	var info string
+	s.Get(citustest.AppDB, &info, "SELECT authinfo FROM pg_dist_authinfo WHERE rolename = 'shop'")
+	require.Contains(t, info, "new")
 }
