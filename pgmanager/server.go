@@ -210,6 +210,15 @@ func (s *Server) resetReplayDelay(ctx context.Context, c *pgx.Conn) error {
 	return err
 }
 
+// IsArchiveCommandStale reports whether the server archives WAL, but its archive_command does not name the backup tool.
+func (s *Server) IsArchiveCommandStale(ctx context.Context, tool string) (isStale bool, err error) {
+	const sql = "SELECT current_setting('archive_mode') <> 'off' AND strpos(current_setting('archive_command'), $1) = 0"
+	err = s.sessions.WithQuietConn(ctx, "read archive_command", func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, sql, tool).Scan(&isStale)
+	})
+	return isStale, err
+}
+
 // SwitchWAL commits a transaction, switches to a new WAL segment, and returns the timeline and end of the old segment.
 // Once the old segment is archived, that commit proves that a point-in-time restore can reach the time of the call.
 // A server that cannot assign transaction IDs switches segments without a commit.

@@ -213,3 +213,16 @@ func splitStatements(s string) (out []string) {
 	}
 	return out
 }
+
+func TestArchiveCommandIsStaleUntilReload(t *testing.T) {
+	p := pgtest.Primary(t)
+	isStale := func() bool {
+		stale, err := p.Server.IsArchiveCommandStale(p.Ctx(), "pgbackrest")
+		p.Must(err)
+		return stale
+	}
+	p.SQL("ALTER SYSTEM SET archive_command = 'true # for pgbackrest'")
+	require.True(t, isStale())
+	p.SQL("SELECT pg_reload_conf()")
+	p.Eventually("has reloaded", func(pgmanager.Observation) bool { return !isStale() })
+}

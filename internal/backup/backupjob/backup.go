@@ -90,6 +90,7 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 	if err != nil {
 		return fmt.Errorf("%w; see 'matriarch runbook archive-behind'", err)
 	}
+	j.awaitArchiveCommand(ctx, s.Cluster.Settings.Backups.Tool)
 	// pgBackRest refuses a backup while pg_control still has the timeline from before a promotion.
 	if err := j.runner.pg.Checkpointer.Run(ctx); err != nil {
 		return err
@@ -107,6 +108,18 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 		failures = append(failures, err)
 	}
 	return errors.Join(failures...)
+}
+
+// awaitArchiveCommand waits for a busy agent to configure PostgreSQL for a tool that was chosen a moment ago. If that
+// does not happen within a minute, the backup begins nevertheless, and the tool reports what is wrong.
+func (j *backupJob) awaitArchiveCommand(ctx context.Context, tool string) {
+	err := poll.Within(ctx, time.Minute, func(ctx context.Context) (bool, error) {
+		isStale, err := j.runner.pg.Server.IsArchiveCommandStale(ctx, tool)
+		return !isStale, err
+	})
+	if err != nil {
+		j.runner.Env.Log.Warn("could not confirm that archive_command is set for the backup tool", "error", err)
+	}
 }
 
 // createBackup creates a backup in one repository, and confirms that the repository lists the new backup.
