@@ -14,7 +14,7 @@ func init() { register(sanitizeText, ProtocolSet{}) }
 
 // Protocol is the highest protocol version that this binary understands. The version covers the commands in the Raft
 // log and their fields.
-const Protocol = 3
+const Protocol = 4
 
 // OldestProtocol is the oldest active protocol version with which this binary runs. The commands still apply as they
 // did under protocol 1, because the Raft log of an upgraded cluster may begin with entries of that time.
