@@ -5,7 +5,7 @@
 // Group 0 (the coordinator) has three nodes, and group 1 has two. Each node is a simulated host with its own network
 // namespace, two disks and a cgroup, and is operated through the matriarch binary. Clients insert numbers into tables,
 // both directly and through the coordinator, and read and write registers. A sampler attempts a write on every node ten
-// times per second.
+// times per second. Impatient clients cancel and retry their commits through a gateway, and read on every route.
 //
 // The seed alone determines the order, duration and target of the faults. It does not determine which node is the
 // primary at that moment. Partitions never affect the clients or the sampler, so a primary that must not acknowledge

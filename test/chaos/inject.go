@@ -63,6 +63,7 @@ func (n *nemesis) hostInjectors() map[string]injector {
 		"disk dies":            n.exclusive(n.diskDies),
 		"power cut":            n.exclusive(n.powerCut),
 		"power cut everywhere": n.powerCutEverywhere,
+		"reject node":          rejectPeers,
 		"remove and add":       n.removeAndAdd,
 		"switchover": n.operatorCommand(func(f fault) []string {
 			return []string{"switchover", "--group", fmt.Sprint(f.group), "--yes", "--wait", "30s"}

@@ -257,6 +257,11 @@ func (f *lab) runAgent(n *node) error {
 // runService runs a program on the host until it exits, and appends its output to a file.
 func (n *node) runService(logFile string, args ...string) error {
 	cmd := commandOnHost(context.Background(), n, n.cgroup.wrapCommand(n.withBootID(args...)...)...)
+	return runLogged(cmd, logFile)
+}
+
+// runLogged runs a command until it exits, and appends its output to a file.
+func runLogged(cmd *exec.Cmd, logFile string) error {
 	if err := driver.StartService(cmd, logFile); err != nil {
 		return err
 	}
@@ -324,8 +329,10 @@ func (f *lab) dsnFor(user *url.Userinfo, database, attrs string, hosts ...int) s
 	return u.String()
 }
 
-func members(group int) (out []int) {
-	for i, g := range groupOf {
+func members(group int) []int { return shape{groupOf: groupOf}.listMembers(group) }
+
+func (s shape) listMembers(group int) (out []int) {
+	for i, g := range s.groupOf {
 		if g == group {
 			out = append(out, i)
 		}

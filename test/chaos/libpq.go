@@ -136,23 +136,14 @@ func (l *libpqLoad) awaitCommits(ctx context.Context) error {
 
 // countLost returns how many of the rows acknowledged so far are missing when they are read through dsn.
 func (l *libpqLoad) countLost(ctx context.Context, dsn string) (int, error) {
-	missing := map[int64]bool{}
+	var numbers []int64
 	for _, c := range l.clients {
 		for _, a := range l.listAcks(c) {
-			missing[a.N] = true
+			numbers = append(numbers, a.N)
 		}
 	}
-	err := retryUntil(ctx, readLimit, func() error {
-		present, err := readNumbers(ctx, dsn, "libpq_set")
-		for _, n := range present {
-			delete(missing, n)
-		}
-		return err
-	})
-	if err != nil {
-		return 0, fmt.Errorf("could not read the rows of the libpq clients: %w", err)
-	}
-	return len(missing), nil
+	missing, err := findMissing(ctx, dsn, "libpq_set", numbers)
+	return len(missing), err
 }
 
 // readPrintedDSN returns the connection string that 'matriarch dsn' prints.

@@ -80,6 +80,7 @@ var failures = []failure{
 	{"power", []string{"power cut"}, hostLimits, 0},
 	{"freeze", []string{"unplug", "freeze host"}, hostLimits, 0},
 	{"cut", []string{"cut node"}, hostLimits, 0},
+	{"reject", []string{"reject node"}, hostLimits, 0},
 	{"drop-in", []string{"cut to"}, hostLimits, 0},
 	{"drop-out", []string{"cut from"}, hostLimits, 0},
 	{"disk", []string{"disk hangs"}, hangLimits, 0},
@@ -106,17 +107,18 @@ type victim struct {
 
 var victims = []victim{
 	{"three/primary", threeShape, h1, h2, []int{h3}, ""},
-	{"three/standby", threeShape, h2, h3, []int{h3}, "crash-agent crash-proxy crash-all freeze drop-in drop-out pause"},
-	{"three/leader", threeShape, h3, h2, []int{h3}, "crash-postmaster crash-proxy freeze hang"},
+	{"three/standby", threeShape, h2, h3, []int{h3}, omittedVariants + " reject pause"},
+	{"three/leader", threeShape, h3, h2, []int{h3}, "crash-postmaster crash-proxy freeze reject hang"},
 	{"three/primary-leader", threeShape, h1, h2, []int{h1}, "crash-postmaster crash-proxy freeze hang"},
 	{"pair/primary", pairShape, h1, h2, []int{h2}, "crash-agent crash-proxy freeze drop-in drop-out"},
-	{"pair/standby", pairShape, h2, h1, []int{h2}, "crash-agent crash-proxy freeze pause"},
-	{"citus/coordinator", citusShape, h1, h2, []int{h2, h4}, omittedWithCitus + " pause"},
-	{"citus/worker", citusShape, h3, h2, []int{h2, h4}, omittedWithCitus},
-	{"citus/worker-standby", citusShape, h4, h2, []int{h2, h4}, omittedWithCitus + " cut pause"},
+	{"pair/standby", pairShape, h2, h1, []int{h2}, "crash-agent crash-proxy freeze reject pause"},
+	{"citus/coordinator", citusShape, h1, h2, []int{h2, h4}, omittedVariants + " pause"},
+	{"citus/worker", citusShape, h3, h2, []int{h2, h4}, omittedVariants},
+	{"citus/worker-standby", citusShape, h4, h2, []int{h2, h4}, omittedVariants + " cut reject pause"},
 }
 
-const omittedWithCitus = "crash-agent crash-proxy crash-all freeze drop-in drop-out"
+// omittedVariants are the less common forms of a crash and of a lost host.
+const omittedVariants = "crash-agent crash-proxy crash-all freeze drop-in drop-out"
 
 // matrixCase is one failure of one host, or one load, under one system.
 type matrixCase struct {

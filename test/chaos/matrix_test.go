@@ -35,7 +35,8 @@ func TestClientsCommitDuringFailure(t *testing.T) {
 	cases, err := o.matrix.selectCases()
 	require.NoError(t, err)
 	for _, r := range runCases(o, args, cases) {
-		if r.Error != "" || r.Lost > 0 || r.ViaGateway.IsBlocked || r.ViaProxy.IsBlocked || r.ViaString.IsBlocked {
+		isBlocked := r.ViaGateway.IsBlocked || r.ViaProxy.IsBlocked || r.ViaString.IsBlocked
+		if r.Error != "" || r.Lost > 0 || r.WrongReads > 0 || isBlocked {
 			t.Errorf("%s: its logs are in %s", r.formatLine(), r.outDir(o))
 		}
 	}

@@ -123,6 +123,20 @@ func (c matrixCase) startClients(ctx context.Context, o options, f *lab, via rou
 	return startLibpqLoad(ctx, &node{i: clientHost}, c.outDir(o), via.listClients()...)
 }
 
+// startImpatientClients starts the clients whose results are checked, but whose gaps are not measured.
+func (c matrixCase) startImpatientClients(ctx context.Context, f *lab, via routes) (*impatientClients, error) {
+	via.viaString = rotateHosts(via.viaString, ip(c.victim.host))
+	o := impatientOptions{on: &node{i: clientHost}, via: via, login: clientLogin}
+	for g := range f.shape.countGroups() {
+		// The measured clients write nothing on a coordinator's disk, and other writers would block them if it hangs.
+		changesGaps := f.citus && g == 0 && c.victim.host == h1 && c.failure.name == "disk"
+		if c.system == matriarchSystem && !changesGaps {
+			o.groups = append(o.groups, g)
+		}
+	}
+	return f.startImpatientClients(ctx, o)
+}
+
 // measureFailure starts the cluster and the clients, injects the failure, and fills in the result.
 func (c matrixCase) measureFailure(ctx context.Context, o options, n *nemesis, r *caseResult) error {
 	via, err := c.startCluster(ctx, n.f)
@@ -133,6 +147,11 @@ func (c matrixCase) measureFailure(ctx context.Context, o options, n *nemesis, r
 	if err != nil {
 		return err
 	}
+	impatient, err := c.startImpatientClients(ctx, n.f, via)
+	if err != nil {
+		return err
+	}
+	defer impatient.stop()
 	poll.Sleep(ctx, steadyTime)
 	timelines, err := n.f.readTimelines(ctx)
 	if err != nil {
@@ -156,6 +175,12 @@ func (c matrixCase) measureFailure(ctx context.Context, o options, n *nemesis, r
 	r.routeGaps = clients.findLongestGaps(began, time.Now())
 	stopWatch()
 	r.Stall = <-stall
+	var blockedErr error
+	if !r.ViaGateway.IsBlocked { // A read can be stale only if the writers have reached the new primary.
+		blockedErr = impatient.awaitWriters(ctx)
+	}
+	impatient.stop()
+	r.WrongReads = impatient.checkReads(nil)
 	if c.failure.pause > 0 {
 		after, err := n.f.readTimelines(ctx)
 		r.HasNeedlessFailover = err != nil || !slices.Equal(timelines, after)
@@ -165,7 +190,12 @@ func (c matrixCase) measureFailure(ctx context.Context, o options, n *nemesis, r
 		repair()
 	}
 	r.Lost, err = clients.countLost(ctx, via.viaProxy+clientLogin)
-	return err
+	if err != nil {
+		return err
+	}
+	lost, err := impatient.countLost(ctx, via.viaProxy+clientLogin, c.victim.host)
+	r.Lost += lost
+	return errors.Join(err, blockedErr)
 }
 
 // inject starts the failure. The returned function ends it, is never nil, and may be called repeatedly.

@@ -73,6 +73,7 @@ type caseResult struct {
 
 	Load                loadResult
 	Lost                int
+	WrongReads          int // WrongReads counts the reads of the impatient clients that are not linearizable.
 	HasNeedlessFailover bool
 	NeedlessErrors      int           // NeedlessErrors counts the errors that a pause has caused through the gateway.
 	Stall               time.Duration // Stall is the longest stall of the test machine.
@@ -94,6 +95,9 @@ func (r caseResult) listMisses() []string {
 	}
 	if r.Lost > 0 {
 		out = append(out, "lost rows")
+	}
+	if r.WrongReads > 0 {
+		out = append(out, fmt.Sprintf("%d stale or wrong reads", r.WrongReads))
 	}
 	if r.HasNeedlessFailover {
 		out = append(out, "needless failover")

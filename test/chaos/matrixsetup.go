@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -37,21 +38,28 @@ func (f *lab) setUpMatriarch(ctx context.Context, v victim) (routes, error) {
 		return routes{}, err
 	}
 	printed, err := f.readPrintedDSN(ctx)
-	return routes{viaGateway: f.startGateway(ctx, v.host), viaProxy: proxyDSN(v.survivor), viaString: printed}, err
+	gateway := f.startGateway(ctx, &node{i: clientHost}, v.host)
+	return routes{viaGateway: gateway, viaProxy: proxyDSN(v.survivor), viaString: printed}, err
 }
 
-// startGateway runs a gateway on the clients' host, which lists the given host first. It returns a connection string
-// without any timeout.
-func (f *lab) startGateway(ctx context.Context, first int) string {
+// startGateway runs a gateway on a host, or on the controller if that is nil. The gateway lists the host first before
+// the others. The result is a connection string without any timeout.
+func (f *lab) startGateway(ctx context.Context, on *node, first int) string {
 	command := []string{f.exe, "gateway", ip(first)}
 	for _, n := range f.nodes {
 		if n.i != first && n.group != arbiterGroup {
 			command = append(command, ip(n.i))
 		}
 	}
-	n := &node{i: clientHost}
 	log := filepath.Join(f.nodes[0].dir, "gateway.log") // The log is saved with those of the first node.
-	go f.keepRunning(ctx, n, "gateway", func() error { return n.runService(log, command...) })
+	if on != nil {
+		go f.keepRunning(ctx, on, "gateway", func() error { return on.runService(log, command...) })
+	} else {
+		go func() {
+			err := runLogged(exec.CommandContext(ctx, f.exe, command[1:]...), log)
+			f.trace.logf("the gateway exited: %v", err)
+		}()
+	}
 	return fmt.Sprintf("host=localhost port=%d dbname=app", proxyPort)
 }
 

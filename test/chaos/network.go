@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -63,7 +64,7 @@ func sh(script string) error {
 
 func newNetwork(hosts int) (*network, error) {
 	var b strings.Builder
-	b.WriteString(harness.Switch(hosts) + "ip addr add " + controller + "/24 dev br0\n")
+	b.WriteString(harness.Switch(hosts) + "ip addr add " + controller + "/24 dev br0\nip link set lo up\n")
 	for i := range hosts {
 		fmt.Fprintf(&b, "ip -n %s addr add %s/24 dev eth0\n", host(i), ip(i))
 	}
@@ -112,6 +113,26 @@ func (n *network) load() error {
 		return fmt.Errorf("nft: %w: %s in\n%s", err, out, b.String())
 	}
 	return nil
+}
+
+// rejectPeers makes a host's firewall answer the TCP packets from and to the other nodes with resets, and drop their
+// other packets. A bridge cannot reject the packets that it forwards.
+func rejectPeers(_ context.Context, _ fault, t int) (func() error, error) {
+	peers := ip(0) + "-" + ip(len(groupOf)-1)
+	chain := func(hook, field string) string {
+		return fmt.Sprintf(`chain %[1]s {
+			type filter hook %[1]s priority 0
+			ip %[2]s != %[3]s accept
+			ip %[2]s %[4]s accept
+			tcp flags rst accept
+			meta l4proto tcp reject with tcp reset
+			drop
+		}
+		`, hook, field, peers, ip(t))
+	}
+	nft := func(script string) error { return sh("nsenter --net=" + nsFile(t) + " nft '" + script + "'") }
+	return func() error { return nft("delete table ip firewall") },
+		nft("table ip firewall {\n" + chain("input", "saddr") + chain("output", "daddr") + "}")
 }
 
 func link(i int, state string) error { return sh("ip link set " + swPort(i) + " " + state) }

@@ -120,6 +120,14 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	if err != nil {
 		return v, err
 	}
+	impatient, err := f.startImpatientClients(ctx, impatientOptions{
+		via:    routes{viaGateway: f.startGateway(ctx, nil, h1), viaString: printed.clients[0].conninfo},
+		login:  " user=" + clientRole + " password=" + clientPassword,
+		groups: groups(),
+	})
+	if err != nil {
+		return v, err
+	}
 	lctx, stopLoad := context.WithCancel(ctx)
 	defer stopLoad()
 	stall := worstStall(lctx)
@@ -152,6 +160,7 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	clients.Wait()
 	health.checkAgreement(v, ended)
 	f.checkPrintedClient(ctx, printed, health.observations, v)
+	f.checkImpatientClients(ctx, impatient, v)
 	v.stall = <-stall
 	if err := retryUntil(ctx, readLimit, func() error { return v.history.update(ctx, f) }); err != nil {
 		v.addViolation("%v", err)
