@@ -28,8 +28,9 @@ const (
 	gatewayAddress = "localhost:6433"
 )
 
-// TestPoolsThroughGateway takes real pools through planned work and power losses. They all connect through one gateway,
-// verify the server's certificate, and have no timeout options.
+// TestPoolsThroughGateway takes real pools through planned work, power losses and a partition. They all connect through
+// one gateway, and verify the server's certificate. Their query timeout is long during planned work, which must cause
+// no error. They have none during the power losses, so that only the gateway can free them.
 func TestPoolsThroughGateway(t *testing.T) {
 	full.Only(t)
 	const probe = "type javac node nft; /usr/bin/python3 -c 'import psycopg_pool'; php --ri pdo_pgsql; " +
@@ -49,6 +50,7 @@ func TestPoolsThroughGateway(t *testing.T) {
 	first.Exec(cluster.Database, "CREATE TABLE commits (id uuid DEFAULT gen_random_uuid())",
 		"GRANT ALL ON commits TO PUBLIC")
 	startGateway(c)
+	setPoolTimeout(t, dir, 30*time.Second)
 	pools := startPools(c, dir)
 
 	c.Run("COPY waits for a lock", func(t *testing.T) {
@@ -63,7 +65,9 @@ func TestPoolsThroughGateway(t *testing.T) {
 			c.WaitHealthy()
 		}).wantNoErrors(t)
 	})
+	setPoolTimeout(t, dir, 0)
 	c.Run("power loss of the standby that has the sessions", func(*testing.T) { pools.losePower(c, first) })
+	setPoolTimeout(t, dir, 30*time.Second)
 	c.Run("rolling reboot", func(t *testing.T) {
 		for _, r := range pools.observe(c, func() { pools.rebootAll(c) }) {
 			if len(r.aborted) > 0 {
@@ -74,21 +78,39 @@ func TestPoolsThroughGateway(t *testing.T) {
 			}
 		}
 	})
+	setPoolTimeout(t, dir, 0)
 	c.Run("power loss of the primary", func(*testing.T) { pools.losePower(c, c.WaitPrimary(0)) })
 	c.Run("power loss of another standby", func(*testing.T) {
 		pools.losePower(c, others(c.Nodes, c.WaitPrimary(0))[0])
 	})
-	c.Run("no acknowledged row is missing", func(t *testing.T) {
-		const missing = "SELECT array(SELECT unnest($1::text[]) EXCEPT SELECT id::text FROM commits)"
+	c.Run("no acknowledged row is missing", func(t *testing.T) { pools.wantAllRows(t, c.WaitPrimary(0)) })
+	setPoolTimeout(t, dir, time.Second)
+	c.Run("the primary is cut off from the other nodes", func(t *testing.T) {
 		primary := c.WaitPrimary(0)
-		for _, p := range pools {
-			ids := p.listCommittedIDs()
-			lost, err := cluster.Query[[]string](primary, cluster.Database, missing, ids)
-			require.NoError(t, err)
-			require.Empty(t, lost, p.role)
-			t.Logf("%s has committed %d rows", p.role, len(ids))
-		}
+		pools.waitCommits(c) // Every worker now uses the new timeout.
+		pools.observe(c, func() {
+			cutOffFromNodes(c, primary)
+			c.WaitPrimary(0, primary)
+		})
+		pools.wantAllRows(t, c.WaitPrimary(0, primary))
 	})
+}
+
+// setPoolTimeout sets the query timeout of the clients in dir, in whole seconds. Zero means none.
+func setPoolTimeout(t *testing.T, dir string, timeout time.Duration) {
+	runShell(t, fmt.Sprintf("cd %s; printf %d >timeout.new; mv timeout.new timeout", dir, timeout/time.Second))
+}
+
+// cutOffFromNodes drops the packets between a node's host and the other nodes. The clients still reach it.
+func cutOffFromNodes(c *cluster.Cluster, n *cluster.Node) {
+	var peers []string
+	for _, other := range others(c.Nodes, n) {
+		peers = append(peers, other.IP)
+	}
+	runShell(c.T, fmt.Sprintf(`ip netns exec %s nft 'table inet cut {
+		chain in { type filter hook input priority 0; ip saddr { %[2]s } drop; }
+		chain out { type filter hook output priority 0; ip daddr { %[2]s } drop; }
+	}'`, findHostName(c, n), strings.Join(peers, ", ")))
 }
 
 // startGateway runs a gateway on the clients' host, without privileges, and waits until it listens.
@@ -157,7 +179,8 @@ func pauseClientNetwork(t *testing.T) {
 }
 
 // poolClient is a running program of testdata/pools. It has the workers 0 and 1, which commit one row after another.
-// For each transaction, it prints the worker and one of these outcomes:
+// Before each transaction, it reads its query timeout in seconds from the file "timeout". Afterwards, it prints the
+// worker and one of these outcomes:
 //
 //	committed ID
 //	failed ERROR     (before the transaction had begun)
@@ -291,6 +314,21 @@ func (reports poolReports) wantNoErrors(t *testing.T) {
 		if errs := slices.Concat(r.failed, r.aborted); len(errs) > 0 {
 			t.Errorf("%s got errors: %v", r.role, errs)
 		}
+	}
+}
+
+// wantAllRows checks that the primary has every row that has been acknowledged so far.
+func (pools poolClients) wantAllRows(t *testing.T, primary *cluster.Node) {
+	t.Helper()
+	const missing = "SELECT array(SELECT unnest($1::text[]) EXCEPT SELECT id::text FROM commits)"
+	for _, p := range pools {
+		ids := p.listCommittedIDs()
+		lost, err := cluster.Query[[]string](primary, cluster.Database, missing, ids)
+		require.NoError(t, err)
+		if len(lost) > 0 {
+			t.Errorf("%s has lost these acknowledged rows: %v", p.role, lost)
+		}
+		t.Logf("%s has committed %d rows", p.role, len(ids))
 	}
 }
 

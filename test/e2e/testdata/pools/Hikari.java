@@ -1,4 +1,7 @@
 import com.zaxxer.hikari.HikariDataSource;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.sql.SQLException;
 
 /** This client of TestPoolsThroughGateway takes a JDBC URL. The type poolClient describes its output. */
@@ -17,18 +20,27 @@ class Hikari {
         while (true) {
             String failure = "failed";
             try (var conn = pool.getConnection(); var statement = conn.createStatement()) {
+                statement.setQueryTimeout(readTimeout());
                 conn.setAutoCommit(false); // The driver sends BEGIN together with the first statement.
                 var row = statement.executeQuery("INSERT INTO commits DEFAULT VALUES RETURNING id");
                 failure = "aborted";
                 row.next();
                 String id = row.getString(1);
                 pause();
-                conn.commit();
+                statement.execute("COMMIT"); // The timeout does not apply to conn.commit().
                 System.out.println(worker + " committed " + id);
             } catch (SQLException error) {
                 System.out.println(worker + " " + failure + " " + error.toString().replace('\n', ' '));
             }
             pause();
+        }
+    }
+
+    static int readTimeout() {
+        try {
+            return Integer.parseInt(Files.readString(Path.of("timeout")));
+        } catch (IOException error) {
+            throw new IllegalStateException(error);
         }
     }
 

@@ -21,7 +21,7 @@ const (
 )
 
 // transaction commits one row. It reports whether the transaction had begun, also after an error.
-type transaction func() (id string, hasBegun bool, err error)
+type transaction func(ctx context.Context) (id string, hasBegun bool, err error)
 
 func main() {
 	uri, kind := os.Args[1], os.Args[2]
@@ -37,7 +37,10 @@ func main() {
 
 func work(worker int, commit transaction) {
 	for {
-		switch id, hasBegun, err := commit(); {
+		ctx, cancel := newContext()
+		id, hasBegun, err := commit(ctx)
+		cancel()
+		switch {
 		case err == nil:
 			fmt.Println(worker, "committed", id)
 		case hasBegun:
@@ -49,8 +52,23 @@ func work(worker int, commit transaction) {
 	}
 }
 
+// newContext returns the context of one transaction, with the current timeout.
+func newContext() (context.Context, context.CancelFunc) {
+	seconds, err := os.ReadFile("timeout")
+	if err != nil {
+		log.Fatal(err)
+	}
+	timeout, err := time.ParseDuration(string(seconds) + "s")
+	if err != nil {
+		log.Fatal(err)
+	}
+	if timeout == 0 {
+		return context.Background(), func() {}
+	}
+	return context.WithTimeout(context.Background(), timeout)
+}
+
 func openPgx(uri string, validates bool) transaction {
-	ctx := context.Background()
 	config, err := pgxpool.ParseConfig(uri)
 	if err != nil {
 		log.Fatal(err)
@@ -58,11 +76,11 @@ func openPgx(uri string, validates bool) transaction {
 	if validates {
 		config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return true }
 	}
-	pool, err := pgxpool.NewWithConfig(ctx, config)
+	pool, err := pgxpool.NewWithConfig(context.Background(), config)
 	if err != nil {
 		log.Fatal(err)
 	}
-	return func() (id string, hasBegun bool, err error) {
+	return func(ctx context.Context) (id string, hasBegun bool, err error) {
 		err = pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
 			hasBegun = true
 			defer time.Sleep(pause)
@@ -77,13 +95,13 @@ func openPQ(uri string) transaction {
 	if err != nil {
 		log.Fatal(err)
 	}
-	return func() (id string, hasBegun bool, err error) {
-		tx, err := pool.Begin()
+	return func(ctx context.Context) (id string, hasBegun bool, err error) {
+		tx, err := pool.BeginTx(ctx, nil)
 		if err != nil {
 			return "", false, err
 		}
 		defer tx.Rollback()
-		if err := tx.QueryRow(insert).Scan(&id); err != nil {
+		if err := tx.QueryRowContext(ctx, insert).Scan(&id); err != nil {
 			return "", true, err
 		}
 		time.Sleep(pause)

@@ -1,4 +1,5 @@
 // This client of TestPoolsThroughGateway takes a URI. The type poolClient describes its output.
+const fs = require("fs");
 const pg = require("pg");
 const timers = require("timers/promises");
 
@@ -11,13 +12,15 @@ async function work(worker) {
   for (;;) {
     let client;
     let failure = "failed";
+    const timeout = 1000 * Number(fs.readFileSync("timeout", "utf8"));
+    const query = text => client.query({text, query_timeout: timeout});
     try {
       client = await pool.connect();
-      await client.query("BEGIN");
+      await query("BEGIN");
       failure = "aborted";
-      const {rows} = await client.query("INSERT INTO commits DEFAULT VALUES RETURNING id");
+      const {rows} = await query("INSERT INTO commits DEFAULT VALUES RETURNING id");
       await timers.setTimeout(100);
-      await client.query("COMMIT");
+      await query("COMMIT");
       client.release();
       console.log(`${worker} committed ${rows[0].id}`);
     } catch (error) {

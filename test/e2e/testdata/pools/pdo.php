@@ -8,6 +8,8 @@ while (true) {
         $conn = new PDO($argv[1]);
         $conn->beginTransaction();
         $failure = "aborted";
+        // PDO itself has only a timeout for connecting.
+        $conn->exec("SET LOCAL statement_timeout = " . 1000 * (int) file_get_contents("timeout"));
         $id = $conn->query("INSERT INTO commits DEFAULT VALUES RETURNING id")->fetchColumn();
         usleep(100_000);
         $conn->commit();

@@ -1,7 +1,9 @@
 # This client of TestPoolsThroughGateway takes a URI, and optionally the word "validating". The type poolClient
 # describes its output.
+import contextlib
 import logging
 import os
+import pathlib
 import sys
 import threading
 import time
@@ -25,11 +27,24 @@ class ValidatingPool(psycopg_pool.ConnectionPool):
                 self.putconn(conn)
 
 
+@contextlib.contextmanager
+def cancel_after_timeout(conn):
+    """Sends a cancel request if the block outlasts the current timeout."""
+    seconds = int(pathlib.Path("timeout").read_text())
+    timer = threading.Timer(seconds, conn.cancel)
+    if seconds > 0:
+        timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
 def work(worker):
     while True:
         failure = "failed"
         try:
-            with pool.connection() as conn, conn.transaction():
+            with pool.connection() as conn, cancel_after_timeout(conn), conn.transaction():
                 failure = "aborted"
                 row = conn.execute("INSERT INTO commits DEFAULT VALUES RETURNING id").fetchone()
                 time.sleep(0.1)
