@@ -12,7 +12,7 @@ import (
 
 type inner struct {
 	Old int
-	New string `since:"4"`
+	New string `since:"5"`
 }
 
 type sample struct {
@@ -46,10 +46,10 @@ func TestRequiredProtocol(t *testing.T) {
 	}{
 		"plain":            {sample{A: 1, In: inner{Old: 1}}, 1},
 		"pointer":          {sample{B: new(false)}, 2},
-		"in a struct":      {sample{B: new(true), In: inner{New: "x"}}, 4},
-		"in a map":         {sample{Many: map[string]inner{"a": {}, "b": {New: "x"}}}, 4},
+		"in a struct":      {sample{B: new(true), In: inner{New: "x"}}, 5},
+		"in a map":         {sample{Many: map[string]inner{"a": {}, "b": {New: "x"}}}, 5},
 		"in a slice":       {sample{C: []byte{1}, List: []inner{{}, {Old: 1}}}, 2},
-		"behind a pointer": {sample{P: &inner{New: "x"}}, 4},
+		"behind a pointer": {sample{P: &inner{New: "x"}}, 5},
 		"protocol change":  {ProtocolSet{7}, 7},
 		"bootstrap":        {Bootstrap{Node: Node{Protocol: 2}}, 2},
 		"command":          {futureCommand{}, Protocol + 1},
@@ -63,7 +63,7 @@ func TestRequiredProtocol(t *testing.T) {
 func TestWithoutNewerFields(t *testing.T) {
 	full := sample{A: 1, B: new(true), C: []byte{1}, In: inner{1, "x"}}
 	for active, want := range map[int]sample{
-		1: {A: 1, In: inner{Old: 1}}, 2: {A: 1, B: new(true), C: []byte{1}, In: inner{Old: 1}}, 4: full,
+		1: {A: 1, In: inner{Old: 1}}, 2: {A: 1, B: new(true), C: []byte{1}, In: inner{Old: 1}}, 5: full,
 	} {
 		if d := cmp.Diff(want, WithoutNewerFields(full, active)); d != "" {
 			t.Errorf("protocol %d: %s", active, d)
