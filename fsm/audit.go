@@ -45,6 +45,11 @@ const (
 	AuditNodeRemoval        AuditKind = "node_removal" // Event.Subject is the node's name, if the node is a member.
 )
 
+// AuditSubscriptionRepair is the only kind that no user requests. It means that a primary has turned synchronous_commit
+// on for the subscriptions in Event.Subject. It has no command of its own, because a primary makes this change before
+// a rolling upgrade is finished.
+const AuditSubscriptionRepair AuditKind = "subscription_repair"
+
 // RecordRequest is the command that adds a user's request to the history. It is used for requests that change nothing
 // else in the state, such as a reload.
 type RecordRequest struct {

@@ -553,6 +553,7 @@ var (
 // jobPhrases holds the name of each background job, as the subject of a sentence.
 var jobPhrases = map[Job]string{
 	JobAccess:         "checking and repairing Matriarch's database roles",
+	JobSubscriptions:  "making subscriptions wait for a standby",
 	JobArchiveBacklog: "measuring the unarchived WAL",
 	JobArchiveCheck:   "checking the WAL archive",
 	JobArchiveStatus:  "marking WAL files as archived",

@@ -17,10 +17,11 @@ const (
 	JobRaftWatermark  Job = "raft_watermark"  // records the applied Raft index
 	JobSlots          Job = "slots"           // creates, advances and drops permanent replication slots
 	JobSpool          Job = "spool"           // fetches the WAL of a held standby
+	JobSubscriptions  Job = "subscriptions"   // makes subscriptions wait for the synchronous standbys
 )
 
 // Jobs lists all jobs.
 var Jobs = []Job{
 	JobAccess, JobArchiveBacklog, JobArchiveCheck, JobArchiveStatus, JobCertificates, JobForecast, JobProxy,
-	JobRaftSnapshot, JobRaftWatermark, JobSlots, JobSpool,
+	JobRaftSnapshot, JobRaftWatermark, JobSlots, JobSpool, JobSubscriptions,
 }

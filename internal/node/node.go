@@ -393,6 +393,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 	n.postgres = pgadapter.New(pgadapter.Config{
 		Self: e.Self.NodeID, Instance: n.pg, Sentinel: n.sentinel, Archive: n.backups.Archiver, Log: e.Log,
 		State: e.Consensus.State, LinkSecurity: e.LinkSecurity, OpenBackup: n.backups.OpenBackup, Jobs: &e.Jobs,
+		Submit: e.Consensus.Submit,
 	})
 	pg := n.postgres
 	n.shards = &shardguard.Guard{
@@ -447,7 +448,7 @@ func (n *node) run(ctx context.Context) error {
 	for _, loop := range []func(context.Context) error{
 		n.disconnector.Run, n.admin.Citus.RebalanceAfterJoin, n.postgres.Access.Run, n.backups.Archiver.Run,
 		n.backups.WatchArchive, n.backups.RunBackups, n.backups.RunRestores, n.versions.Run, n.upgrade.Run,
-		n.site.SpoolWAL, n.site.MaintainSites, n.hosts.Run,
+		n.site.SpoolWAL, n.site.MaintainSites, n.hosts.Run, n.postgres.Subscriptions.Run,
 	} {
 		g.Go(func() error { return n.Env.Management.RunWhileActive(ctx, loop) })
 	}

@@ -117,6 +117,7 @@ var auditWording = map[fsm.AuditKind]string{
 	fsm.AuditUpgradeFinish:      "completion of the upgrade",
 	fsm.AuditNodeTags:           "change of the tags of ",
 	fsm.AuditNodeRemoval:        "removal of ",
+	fsm.AuditSubscriptionRepair: "was changed from off to on, so that a failover loses none of its rows",
 }
 
 // causeWording holds the details that some causes add to an event.
@@ -302,6 +303,9 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	case fsm.EventUserRemoved:
 		return fmt.Sprintf("user %s removed%s", e.Subject, by)
 	case fsm.EventRequest:
+		if e.Audit == fsm.AuditSubscriptionRepair {
+			return fmt.Sprintf("synchronous_commit of subscription %s %s", e.Subject, auditWording[e.Audit])
+		}
 		isAboutMember := e.Audit == fsm.AuditNodeTags || e.Audit == fsm.AuditNodeRemoval
 		namesSettings := (e.Audit == fsm.AuditSettings || e.Audit == fsm.AuditConfigChange) && e.Subject != ""
 		return auditWording[e.Audit] + when(isAboutMember, cmp.Or(e.Subject, "an unknown node")) +
@@ -377,7 +381,11 @@ type HistoryEntry struct {
 func History(s *fsm.State, g fsm.GroupID, zone *time.Location) (out []HistoryEntry) {
 	for _, h := range s.History[g] {
 		text := EntryText(s, g, h, zone)
-		out = append(out, HistoryEntry{h, h.By.String(), eventLabels[h.Kind], eventName(h.Kind), text})
+		name := eventName(h.Kind)
+		if h.Audit == fsm.AuditSubscriptionRepair {
+			name = "subscription"
+		}
+		out = append(out, HistoryEntry{h, h.By.String(), eventLabels[h.Kind], name, text})
 	}
 	return out
 }

@@ -54,18 +54,14 @@ const (
 // valuesAreVisible is the last argument of a condition fsm.RestartPending that includes the values.
 const valuesAreVisible = true
 
-// auditSQL lists the settings that need a restart, and the subscriptions that commit without waiting for standbys. It
-// skips changes that were reverted, for which pg_settings still shows pending_restart. It also skips the
-// temporary subscriptions of Citus' shard moves and splits, which an operator cannot configure. Citus gives each of
-// them to a role that it creates for that subscription alone.
+// auditSQL lists the settings that need a restart, and the subscriptions for which an operator has chosen not to wait
+// for standbys. It skips changes that were reverted, for which pg_settings still shows pending_restart.
 const auditSQL = `SELECT
   (SELECT array_agg(name::text ORDER BY name) FROM pg_settings s WHERE pending_restart
     AND NOT (setting = boot_val AND NOT EXISTS (SELECT FROM pg_file_settings f WHERE lower(f.name) = lower(s.name)))),
   (SELECT array_agg(format('%s in database %s', u.subname, d.datname) ORDER BY u.subname)
 	FROM pg_subscription u JOIN pg_database d ON d.oid = u.subdbid
-    WHERE u.subenabled AND u.subsynccommit IN ('off', 'local') AND NOT pg_is_in_recovery()
-      AND NOT (u.subname ~ '^citus_shard_(move|split)_subscription_[0-9]+_[0-9]+$'
-        AND pg_get_userbyid(u.subowner) = replace(u.subname, '_subscription_', '_subscription_role_')))`
+    WHERE u.subenabled AND lower(u.subsynccommit) = 'local' AND NOT pg_is_in_recovery())`
 
 // isDue reports whether the server's settings should be checked now. It is called once for each poll of the server. A
 // check is due periodically, and after each reload or other change of the sources. The check after a change is
@@ -90,7 +86,7 @@ type Findings struct {
 	PendingRestart     []string // the settings that take effect only after a restart
 	LowersLimits       bool     // a restart of this primary would lower limits such as max_connections
 	RaisesLimits       bool     // a restart of this primary would raise such limits
-	AsyncSubscriptions []string // the subscriptions that acknowledge rows before a standby has them
+	AsyncSubscriptions []string // the subscriptions that have synchronous_commit=local
 	Stale              bool     // the last audit is older than the last reload
 	// SyncResets counts how often an ALTER SYSTEM SET synchronous_standby_names has been undone. Such a value may have
 	// been in force between two observations.

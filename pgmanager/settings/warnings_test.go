@@ -23,19 +23,12 @@ import (
 func TestWarnings(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE SUBSCRIPTION loose CONNECTION 'host=nowhere.invalid' PUBLICATION p " +
-		"WITH (connect = false, slot_name = 'loose')")
+		"WITH (connect = false, slot_name = 'loose', synchronous_commit = local)")
 	p.SQL("ALTER SUBSCRIPTION loose ENABLE")
-	p.SQL("CREATE SUBSCRIPTION citus_shard_move_subscription_10_6 CONNECTION 'host=nowhere.invalid' PUBLICATION p " +
-		"WITH (connect = false, slot_name = 'move')")
-	p.SQL("CREATE ROLE citus_shard_move_subscription_role_10_6 SUPERUSER")
-	p.SQL("ALTER SUBSCRIPTION citus_shard_move_subscription_10_6 OWNER TO citus_shard_move_subscription_role_10_6")
-	p.SQL("ALTER SUBSCRIPTION citus_shard_move_subscription_10_6 ENABLE")
-	p.SQL("ALTER SUBSCRIPTION loose RENAME TO citus_shard_move_subscription_1_1") // The name alone hides nothing.
 	p.SQL("ALTER DATABASE template1 SET default_transaction_read_only = t")
 	for deadline := time.Now().Add(pgtest.Timeout); ; <-time.After(100 * time.Millisecond) {
 		o := p.Observe()
-		hasAsync := slices.Equal(o.AsyncSubscriptions,
-			[]string{"citus_shard_move_subscription_1_1 in database postgres"})
+		hasAsync := slices.Equal(o.AsyncSubscriptions, []string{"loose in database postgres"})
 		warnings := view.SettingWarnings(o.Conditions)
 		hasReadOnly := slices.Contains(warnings,
 			"clients cannot write: default_transaction_read_only is on (set by ALTER DATABASE template1)")

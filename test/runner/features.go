@@ -44,7 +44,7 @@ var features = map[string][]string{
 	},
 	"simulation": {"^test/sim/"},
 	"sites":      {"/site", ":Test.*Sites?([A-Z]|$)"},
-	"slots":      {"slot", "consumer"},
+	"slots":      {"slot", "consumer", "subscription"},
 	"switchover": {
 		"switchover", "^citus/pause/", "e2e/(collation|guide_operations|maintenance|proxy_move|restart)_test",
 	},

@@ -31,6 +31,8 @@ type Observer struct {
 	forecast *forecast.Sampler
 	walEnd   atomic.Pointer[cachedWALEnd]
 	identity atomic.Pointer[host.DataIdentity] // from the last successful read of the data directory
+
+	subscriptions *SubscriptionKeeper
 }
 
 // identifyData identifies the data directory. A directory that was intact keeps its identity while a shortage of
@@ -106,6 +108,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	if len(setAside) > 0 && ob.pg.Data.IsSetAsideLimitReached() {
 		out.Conditions.Add(fsm.AsideLimitReached.With())
 	}
+	ob.subscriptions.notify(t.Group, out.Conf, o)
 	if !o.Reachable {
 		return out
 	}
@@ -223,9 +226,8 @@ func (ob *Observer) findDelayedWALEnd(e fsm.Epoch, o pgmanager.Observation) (fsm
 	return tl, lsn
 }
 
-// checkSubscriptions returns a condition if the apply workers of logical subscriptions commit without waiting for
-// synchronous standbys, which is PostgreSQL's default. Such a worker acknowledges changes that exist only on this
-// server. The publisher then discards the changes, so a failover can lose them.
+// checkSubscriptions returns a condition if an operator has given subscriptions synchronous_commit=local. Their apply
+// workers acknowledge changes that exist only on this server, so a failover can lose those changes.
 func checkSubscriptions(t agent.Topology, o pgmanager.Observation) fsm.Condition {
 	if t.Group.Mode == fsm.Off || len(o.AsyncSubscriptions) == 0 {
 		return fsm.Condition{}

@@ -30,6 +30,8 @@ type Config struct {
 	Jobs     *jobwatch.Tracker
 	// State returns this node's copy of the replicated state.
 	State func() *fsm.State
+	// Submit proposes a command through the Raft leader.
+	Submit func(context.Context, fsm.Command) (fsm.Result, error)
 	// LinkSecurity returns how connections to other servers authenticate now.
 	LinkSecurity func() fsm.LinkSecurity
 	// OpenBackup looks a backup up in the repository, and returns how to unpack it.
@@ -59,6 +61,8 @@ type Adapters struct {
 	Slots        *SlotManager
 	Access       *AccessKeeper
 	Forecast     *forecast.Sampler
+
+	Subscriptions *SubscriptionKeeper
 }
 
 // New returns the implementations of the agent's interfaces for one PostgreSQL server.
@@ -69,13 +73,17 @@ func New(cfg Config) Adapters {
 	slots.conf = conf
 	access := &AccessKeeper{server: s, conf: conf, superuser: s.pg.Host.Superuser, jobs: cfg.Jobs}
 	sampler := &forecast.Sampler{PG: s.pg, Jobs: cfg.Jobs}
+	subscriptions := &SubscriptionKeeper{
+		self: cfg.Self, log: cfg.Log, jobs: cfg.Jobs, repair: s.pg.Server.MakeSubscriptionsSynchronous,
+		submit: cfg.Submit, positions: make(chan fsm.LSN, 1),
+	}
 	return Adapters{
 		Configurator: conf, Slots: slots, Access: access, Replayer: &Replayer{s}, Promoter: &Promoter{s, slots},
 		Observer: &Observer{
 			server: s, archive: cfg.Archive, conf: conf, slots: slots, access: access,
-			stall: stallDetector{server: s}, forecast: sampler,
+			stall: stallDetector{server: s}, forecast: sampler, subscriptions: subscriptions,
 		},
-		Forecast: sampler,
+		Forecast: sampler, Subscriptions: subscriptions,
 		Rebuilder: &Rebuilder{
 			server: s, conf: conf, self: cfg.Self, state: cfg.State, openBackup: cfg.OpenBackup, archive: cfg.Archive,
 		},
