@@ -13,6 +13,7 @@
 //   - A transaction never waits for a stronger lock on pg_dist_node than it holds, or it could deadlock with DDL.
 //   - Prepared transactions are recovered only from primaries on the expected timeline, which is checked before the
 //     recovery and again before its commit. Citus would otherwise forget commits that a standby does not list.
+//   - A new worker primary commits the decided transactions that it has inherited before its address is published.
 //   - Nodes are added and removed only while every metadata node is in sync. An unreachable node delays no other.
 //   - A registered standby keeps its row for ten seconds of absence, and may lag if no other standby is available.
 //   - Matriarch's entries in pg_dist_poolinfo name only a port, so they survive a failover.

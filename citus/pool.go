@@ -36,6 +36,8 @@ type Pool struct {
 	sessionsMu  sync.Mutex // guards sessions among the goroutines of a round, and against Interrupt
 	sessions    map[plan.Endpoint]*metadata.Session
 
+	knownPrimaries map[fsm.GroupID]plan.Primary // those that commitInherited has seen last
+
 	// BeforeRecovery is a hook for tests. It runs after the primaries are verified and before prepared transactions are
 	// recovered.
 	BeforeRecovery func(context.Context)
@@ -46,6 +48,7 @@ type Pool struct {
 type lastRecovery struct {
 	at          time.Time
 	fingerprint string
+	triedAt     time.Time // of the last attempt, even if it has failed
 }
 
 // NewPool returns a pool without sessions.
@@ -57,6 +60,7 @@ func NewPool(cfg metadata.Config) *Pool {
 		published: map[string]string{}, absences: plan.Absences{}, jobChecks: map[string]jobCheck{},
 		ownerChecks: map[string]ownerCheck{}, OwnerCheckInterval: time.Minute,
 		tasks: map[taskKey]*task{}, activations: map[string]activation{},
+		knownPrimaries: map[fsm.GroupID]plan.Primary{},
 	}
 }
 
@@ -83,6 +87,7 @@ func (p *Pool) closeAll() {
 func (p *Pool) setTerm(term uint64) {
 	if p.term != term {
 		p.closeAll()
+		clear(p.knownPrimaries)
 		p.term = term
 	}
 }

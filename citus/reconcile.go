@@ -36,6 +36,8 @@ type Report struct {
 	NeedsRecheck bool `json:"-"`
 	// UndecidedIn lists the databases, of all, in which a prepared transaction of Citus may need recovery.
 	UndecidedIn []string `json:"-"`
+	// IsUndecidedRecent means that one of those transactions is only seconds old, so the next round should come soon.
+	IsUndecidedRecent bool `json:"-"`
 	// UnderWay describes slow work in the background. During an activation, the report is from its beginning.
 	UnderWay   plan.Finding `json:"under_way,omitzero"`
 	UnderWayAt time.Time    `json:"under_way_since,omitzero"`
@@ -75,6 +77,7 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 	if last := p.activations[want.Database]; r.isActivating() { // It has locked what a round reads.
 		return last.report, last.roundErr
 	}
+	p.commitInherited(ctx, want, want.Groups()...)
 	primaries := fingerprint(want)
 	havePrimariesChanged := p.published[want.Database] != primaries
 	if havePrimariesChanged {
@@ -91,7 +94,7 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 	if len(p.absences[want.Database]) > 0 || havePrimariesChanged || haveTasksEnded {
 		r.report.NeedsRecheck = true
 	}
-	r.report.UndecidedIn = listUndecided(r.seen)
+	r.findUndecided(ctx)
 	r.want.Recover = want.Recover || r.recoveryDue() && !haveTasksEnded // Slow recoveries must not starve activations.
 	steps := plan.Diff(r.want, r.seen)
 	r.report.Problems = plan.Problems(r.want, r.seen)
@@ -126,6 +129,7 @@ type round struct {
 	want       plan.Wanted
 	seen       map[fsm.GroupID]plan.Actual
 	timedOut   map[fsm.GroupID]error // groups on which publishAddresses timed out
+	abandoned  []plan.Prepared       // of this database; their initiators' sessions no longer work on them
 	earlySteps []plan.Step           // applied before the observation
 	report     Report
 	mu         sync.Mutex // guards timedOut, earlySteps and report.Misroutes

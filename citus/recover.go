@@ -15,6 +15,13 @@ import (
 	"matriarch/fsm"
 )
 
+const (
+	// A prepared transaction is undecided from this age, which is rounded. It is recent until recentSeconds.
+	undecidedSeconds = 1
+	recentSeconds    = 30
+	maxRecoveryPause = 3 * time.Second
+)
+
 // errUnproven means that a server may not have been the primary during the whole recovery of prepared transactions. The
 // recovery is then rolled back.
 var errUnproven = errors.New("could not verify that the addresses in pg_dist_node point to primaries, not to standbys")
@@ -25,9 +32,14 @@ func (r *round) recoverAll(ctx context.Context, steps []plan.Step) {
 	steps = slices.DeleteFunc(steps, func(s plan.Step) bool { return r.tasks[r.taskKey(s)] != nil })
 	isComplete := len(steps) > 0 && len(steps) == len(r.recoverable())
 	steps = slices.DeleteFunc(steps, func(s plan.Step) bool { return r.hasNothingToRecover(ctx, s.RunsOn()) })
-	if r.runTasks(ctx, steps...) && isComplete {
-		r.recovery[r.want.Database] = lastRecovery{at: time.Now(), fingerprint: r.recoverableFingerprint()}
+	last := r.recovery[r.want.Database]
+	if len(steps) > 0 {
+		last.triedAt = time.Now()
 	}
+	if r.runTasks(ctx, steps...) && isComplete {
+		last.at, last.fingerprint = time.Now(), r.recoverableFingerprint()
+	}
+	r.recovery[r.want.Database] = last
 }
 
 // recoverPrepared makes the primary of group g commit or roll back the distributed transactions that it left prepared
@@ -76,11 +88,16 @@ func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) error {
 	return nil
 }
 
-// hasNothingToRecover reports whether no primary has a prepared transaction, and the primary of group g has no commit
+// hasNothingToRecover reports whether the primary of group g has no prepared transaction to resolve, and no commit
 // record to delete. A recovery would then only write WAL.
 func (r *round) hasNothingToRecover(ctx context.Context, g fsm.GroupID) bool {
+	needsRecovery := func(x plan.Prepared) bool {
+		initiator, isCitus := x.Initiator()
+		mayBeAbandoned := x.Seconds < undecidedSeconds || slices.Contains(r.abandoned, x)
+		return isCitus && initiator == g && x.Database == r.want.Database && mayBeAbandoned
+	}
 	for _, a := range r.seen {
-		if len(a.Prepared) > 0 {
+		if slices.ContainsFunc(a.Prepared, needsRecovery) {
 			return false
 		}
 	}
@@ -94,17 +111,45 @@ func (r *round) hasNothingToRecover(ctx context.Context, g fsm.GroupID) bool {
 	return err == nil && records.RowsAffected() == 0
 }
 
-// listUndecided returns the databases in which a transaction of Citus has been prepared for longer than a commit takes.
-func listUndecided(seen map[fsm.GroupID]plan.Actual) (databases []string) {
-	const minSeconds = 3
-	for _, a := range seen {
+// findUndecided reports the transactions of Citus that have been prepared for longer than a commit takes, and finds
+// those among them that only a recovery will resolve. It runs no query unless there is such a transaction.
+func (r *round) findUndecided(ctx context.Context) {
+	byInitiator := map[fsm.GroupID][]plan.Prepared{}
+	for _, a := range r.seen {
 		for _, x := range a.Prepared {
-			if x.Seconds >= minSeconds && plan.InitiatorOf(x.GID) != "" {
-				databases = append(databases, x.Database)
+			initiator, isCitus := x.Initiator()
+			if !isCitus || x.Seconds < undecidedSeconds {
+				continue
+			}
+			r.report.UndecidedIn = append(r.report.UndecidedIn, x.Database)
+			r.report.IsUndecidedRecent = r.report.IsUndecidedRecent || x.Seconds < recentSeconds
+			if x.Database == r.want.Database {
+				byInitiator[initiator] = append(byInitiator[initiator], x)
 			}
 		}
 	}
-	return databases
+	for _, g := range r.recoverable() {
+		if len(byInitiator[g]) > 0 {
+			r.abandoned = append(r.abandoned, r.dropRunning(ctx, g, byInitiator[g])...)
+		}
+	}
+}
+
+// dropRunning removes the transactions that are still running on the primary of group g, for example because they wait
+// for a standby. After an error it removes none, which is safe because Citus' recovery skips them too.
+func (r *round) dropRunning(ctx context.Context, g fsm.GroupID, prepared []plan.Prepared) []plan.Prepared {
+	s := r.existingSession(r.want.PrimaryEndpoints()[g])
+	if s == nil {
+		return prepared
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.Dialer.Scale(metadata.ObserveTimeout))
+	defer cancel()
+	const sql = `SELECT format('citus_%s_%s_%s_', $1::int, process_id, transaction_number)
+		FROM get_all_active_transactions() WHERE transaction_number <> 0`
+	running, _ := metadata.Collect(ctx, s, func(prefix *string) []any { return []any{prefix} }, sql, int(g))
+	return slices.DeleteFunc(prepared, func(x plan.Prepared) bool {
+		return slices.ContainsFunc(running, func(prefix string) bool { return strings.HasPrefix(x.GID, prefix) })
+	})
 }
 
 // recoverFrom runs recover_prepared_transactions against the primaries of the given groups only.
@@ -161,11 +206,16 @@ func (r *round) recoverableFingerprint() string {
 	return fingerprint(r.want.RestrictTo(r.recoverable()))
 }
 
-// recoveryDue reports whether prepared transactions should be recovered now. That is so when the recovery interval has
-// passed, or when the set of primaries that can take part has changed since the last recovery.
+// recoveryDue reports whether prepared transactions should be recovered now. That is so when one is abandoned, when the
+// recovery interval has passed, or when the set of primaries that can take part has changed since the last recovery.
+// While an initiator cannot reach an abandoned transaction, the pause between attempts is a tenth of its age.
 func (r *round) recoveryDue() bool {
 	last := r.recovery[r.want.Database]
-	return last.fingerprint != r.recoverableFingerprint() || time.Since(last.at) >= r.Admin.RecoverEvery
+	isRetryDue := func(x plan.Prepared) bool {
+		return time.Since(last.triedAt) >= min(time.Duration(x.Seconds)*time.Second/10, maxRecoveryPause)
+	}
+	return slices.ContainsFunc(r.abandoned, isRetryDue) ||
+		last.fingerprint != r.recoverableFingerprint() || time.Since(last.at) >= r.Admin.RecoverEvery
 }
 
 // fingerprint returns a string that changes whenever the address or timeline of a primary in want changes.

@@ -131,6 +131,7 @@ func TestStuckRecoveryHoldsUpNoRound(t *testing.T) {
 	f.Pool.Dialer.TimeoutFactor = citustest.ShortTimeoutFactor
 	release := make(chan struct{})
 	f.Pool.BeforeRecovery = func(context.Context) { <-release }
+	f.PrepareTransaction(1, "citus_0_1_1_1", "SELECT 1") // Only a recovery rolls it back.
 	standby := f.LeaveUnfinishedCommit(1)
 	f.ChangePrimary(1, standby)
 	reconcileUntil(f, "the recovery is under way", func(r citus.Report, _ error) bool {

@@ -67,7 +67,9 @@ const observeServer = `SELECT pg_is_in_recovery(),
 	coalesce(` + pgformat.SchemaObstacleSQL + `, ''),
 	coalesce((SELECT json_agg(x) FROM (SELECT gid, database, owner AS user, extract(epoch
 		FROM clock_timestamp() - prepared)::bigint AS seconds
-		FROM pg_prepared_xacts ORDER BY starts_with(gid, 'citus_') DESC, prepared LIMIT 20) x), '[]'), ` + databaseSQL
+		FROM pg_prepared_xacts ORDER BY starts_with(gid, 'citus_') DESC,
+			rank() OVER (PARTITION BY database, substring(gid FROM '^citus_[0-9]+') ORDER BY prepared), prepared
+		LIMIT 20) x), '[]'), ` + databaseSQL
 
 // nodesDigestSQL is an expression whose value is a digest of all rows of pg_dist_node.
 const nodesDigestSQL = `(SELECT encode(sha256(convert_to(coalesce(string_agg(n::text, ' ' ORDER BY nodeid), ''),

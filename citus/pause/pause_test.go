@@ -62,8 +62,7 @@ func TestPauseOfWorkerSwitchover(t *testing.T) {
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)
 	send := f.OpenClients(citustest.AppDB, 0, 2)
-	b := f.Servers[1].StartStandby()
-	f.Servers[1].WaitForReplay(b)
+	b := f.LeaveUnfinishedCommit(1)
 	h := f.PreparePause(1, pause.Options{})
 	require.NoError(t, h.Warm(t.Context(), b.Addr))
 	require.NoError(t, h.Hold(t.Context()))
@@ -76,6 +75,8 @@ func TestPauseOfWorkerSwitchover(t *testing.T) {
 	tm, err := h.Resume(t.Context(), f.WantsWith())
 	require.NoError(t, err)
 	t.Logf("real Citus %v: %+v", b.Real, tm)
+	rows, _ := b.CountRowsAndPrepared()
+	require.Equal(t, 2, rows, "the new primary has committed its inherited transaction")
 	checkAllSucceed(t, ws)
 	f.CheckNoPauseLocks("after Resume")
 	f.CheckItemCount(f.Servers[0], 180-40) // Two of the four clients wrote 20 rows each.

@@ -84,6 +84,7 @@ func (p *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error
 	ctx, stop := context.WithTimeout(ctx, p.pool.Dialer.Scale(resumeTimeout))
 	defer stop()
 	start := time.Now()
+	p.commitInherited(ctx, wants)
 	var newPrimary metadata.Parallel
 	for _, w := range wants {
 		newPrimary.Go(func() error {
@@ -96,6 +97,24 @@ func (p *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error
 	errs = append(errs, newPrimary.Wait()...)
 	return p.timings, metadata.Wrap(errors.Join(errs...), "could not update pg_dist_node at the end of the query "+
 		"pause for group %d", p.group)
+}
+
+// commitInherited commits the prepared transactions that a worker's new primary has inherited, before clients can miss
+// their rows. It asks the initiators through the pause's own sessions, because the locks would block any other. After a
+// failure, the next recovery resolves the transactions.
+func (p *Pause) commitInherited(ctx context.Context, wants []plan.Wanted) {
+	if len(wants) == 0 || p.group == 0 || wants[0].Primaries[p.group].Addr.IsZero() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, p.pool.Dialer.Scale(stageTimeout))
+	defer cancel()
+	open := func(ctx context.Context, at plan.Endpoint) (metadata.Querier, func(), error) {
+		if i := slices.IndexFunc(p.participants, func(s *participant) bool { return s.Endpoint == at }); i >= 0 {
+			return p.participants[i].tx, func() {}, nil
+		}
+		return p.pool.Dialer.DialOnce(ctx, at)
+	}
+	_ = p.pool.Dialer.CommitInherited(ctx, wants[0], p.group, p.warm[wants[0].PrimaryEndpoints()[p.group]], open)
 }
 
 // planAddressSteps reads pg_dist_node through q, a session on the primary of onGroup. It returns the steps that write

@@ -3,12 +3,13 @@ package plan
 import (
 	"regexp"
 	"slices"
+	"strconv"
 
 	"matriarch/fsm"
 )
 
-// Prepared describes a prepared transaction that has stayed unresolved, and so holds locks and delays VACUUM. Once a
-// minute, Matriarch resolves the transactions that Citus prepared.
+// Prepared describes a prepared transaction that has stayed unresolved, and so holds locks and delays VACUUM.
+// Matriarch resolves the transactions that Citus prepared.
 type Prepared struct {
 	Group    fsm.GroupID `json:"group"` // the group whose primary has the transaction
 	Node     Addr        `json:"node"`
@@ -39,4 +40,10 @@ func InitiatorOf(gid string) string {
 		return m[1]
 	}
 	return ""
+}
+
+// Initiator returns the group that began the transaction, and false if Citus did not prepare it.
+func (x Prepared) Initiator() (fsm.GroupID, bool) {
+	g, err := strconv.Atoi(InitiatorOf(x.GID))
+	return fsm.GroupID(g), err == nil
 }

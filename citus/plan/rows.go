@@ -45,7 +45,7 @@ type Actual struct {
 	NextGroup        fsm.GroupID    // the next value of pg_dist_groupid_seq; 0: not known
 	Rows             []Row          // by nodeid
 	Pool             map[int]string // pg_dist_poolinfo, by nodeid
-	Prepared         []Prepared     // the oldest prepared transactions of the whole server
+	Prepared         []Prepared     // the oldest prepared transactions of each database and initiator
 	AuthinfoHash     string         // hash of the superuser's entry in pg_dist_authinfo; empty if none
 	Database         Database
 

@@ -45,7 +45,8 @@ const (
 )
 
 // maintainMetadata reconciles the Citus metadata until ctx ends. It does so at once when a group's new primary begins
-// to accept clients, and otherwise every metadataInterval.
+// to accept clients, every metadataRetryDelay while a recent transaction is undecided, and otherwise every
+// metadataInterval.
 func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 	defer l.cfg.Citus.Gate.CancelSlowWork()
 	var seen, published []string
@@ -99,7 +100,7 @@ func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 			seen, changed = now, time.Now()
 		}
 		l.publishMetadataReport(rep)
-		if !rep.Synced && time.Since(changed) < metadataRetryWindow {
+		if schedule.isUrgent || !rep.Synced && time.Since(changed) < metadataRetryWindow {
 			next = time.Now().Add(metadataRetryDelay)
 		}
 	}

@@ -14,6 +14,7 @@ type metadataSchedule struct {
 	settled  map[string]citus.Report // by database: a report that has left nothing to do, for the present inputs
 	position int                     // the index of the next database in the rotation
 	inTurn   string                  // the settled database that this round checks again, if any
+	isUrgent bool                    // this round has found a prepared transaction that may soon need recovery
 }
 
 // metadataInputs is all that determines the desired metadata. It is the same in every database.
@@ -34,6 +35,7 @@ func (m *metadataSchedule) update(inputs metadataInputs) bool {
 // advance makes the next database in the rotation due.
 func (m *metadataSchedule) advance(databases []string) {
 	m.inTurn = ""
+	m.isUrgent = false
 	if len(databases) == 0 {
 		return
 	}
@@ -54,6 +56,7 @@ func (m *metadataSchedule) record(rep citus.Report) {
 		rep.Prepared = nil // Each round lists these again, for all databases.
 		m.settled[rep.Database] = rep
 	}
+	m.isUrgent = m.isUrgent || rep.IsUndecidedRecent
 	for _, database := range rep.UndecidedIn {
 		delete(m.settled, database)
 	}

@@ -34,10 +34,12 @@ func TestMetadataSchedule(t *testing.T) {
 	require.Equal(t, []string{"abc", "ab", "ab"}, []string{runRound(), runRound(), runRound()})
 	clear(reports)
 	require.Equal(t, []string{"abc", "a"}, []string{runRound(), runRound()})
-	reports["b"] = citus.Report{Synced: true, UndecidedIn: []string{"c"}}
+	reports["b"] = citus.Report{Synced: true, UndecidedIn: []string{"c"}, IsUndecidedRecent: true}
 	require.Equal(t, "bc", runRound(), "a prepared transaction")
+	require.True(t, schedule.isUrgent)
 	reports["b"], reports["c"] = citus.Report{Synced: true}, citus.Report{}
 	require.Equal(t, []string{"c", "abc"}, []string{runRound(), runRound()}, "a new fault")
+	require.False(t, schedule.isUrgent)
 	inputs.authinfo = "password=new"
 	require.Equal(t, "abc", runRound())
 }

@@ -333,6 +333,13 @@ BEGIN
     RETURN recovered;
 END $$;
 
+-- The stand-in numbers a distributed transaction by its transaction ID.
+CREATE FUNCTION pg_catalog.get_all_active_transactions(OUT datid oid, OUT process_id int, OUT initiator_node_identifier int,
+    OUT worker_query bool, OUT transaction_number bigint, OUT transaction_stamp timestamptz, OUT global_pid bigint)
+    RETURNS SETOF record LANGUAGE sql AS $$
+    SELECT datid, pid, 0, false, coalesce(backend_xid::text::bigint, 0), xact_start, 0::bigint FROM pg_catalog.pg_stat_activity
+$$;
+
 -- finish_prepared runs after a local commit, and commits the recorded transactions that this node prepared on other
 -- nodes. It leaves unreachable nodes to recover_prepared_transactions.
 CREATE FUNCTION citus_standin.finish_prepared() RETURNS bigint LANGUAGE plpgsql AS $$
