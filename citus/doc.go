@@ -17,7 +17,8 @@
 //   - Nodes are added and removed only while every metadata node is in sync. An unreachable node delays no other.
 //   - A registered standby keeps its row for ten seconds of absence, and may lag if no other standby is available.
 //   - Matriarch's entries in pg_dist_poolinfo name only a port, so they survive a failover.
-//   - shouldhaveshards, noderack and clones created by citus_add_clone_node belong to the operator.
+//   - shouldhaveshards, noderack and clones created by citus_add_clone_node belong to the operator. The exception is
+//     a new worker that has fewer standbys than the others, while its row has the mark plan.RackAwaitsStandbys.
 //   - A worker that is added or activated starts its sequences above all values drawn under its group number.
 //   - A database that is removed from the cluster's settings is left unchanged.
 //

@@ -198,7 +198,8 @@ func (adm *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, gr
 }
 
 // setShouldHaveShards sets the column shouldhaveshards in all pg_dist_node rows of the groups. It includes the rows of
-// standbys, because the noderole of such a row can later change to primary.
+// standbys, because the noderole of such a row can later change to primary. It ends a new worker's wait for
+// standbys, so that Matriarch never undoes the operator's choice.
 func (adm *Admin) setShouldHaveShards(
 	ctx context.Context, s *metadata.Session, groups []fsm.GroupID, shouldHaveShards bool,
 ) error {
@@ -209,6 +210,11 @@ func (adm *Admin) setShouldHaveShards(
 		}
 		if err != nil {
 			return err
+		}
+		for _, g := range groups {
+			if _, err := tx.Exec(ctx, metadata.UnmarkSQL, int(g), plan.RackAwaitsStandbys); err != nil {
+				return err
+			}
 		}
 		for _, r := range a.Rows {
 			if !slices.Contains(groups, r.Group) || r.Clone || r.TakesShards == shouldHaveShards {

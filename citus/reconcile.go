@@ -43,6 +43,8 @@ type Report struct {
 	UnderWayAt time.Time    `json:"under_way_since,omitzero"`
 	// Inequalities says how the workers' databases differ from the coordinator's. It does not affect Synced.
 	Inequalities []plan.Finding `json:"inequalities,omitempty"`
+	// AwaitingStandbys says which new workers take no shards yet. It does not affect Synced.
+	AwaitingStandbys []plan.Finding `json:"awaiting_standbys,omitempty"`
 	// HasNoPlaceForShards means that no group takes shards, so no distributed table can be created.
 	HasNoPlaceForShards bool `json:"no_place_for_shards,omitempty"`
 }
@@ -351,6 +353,7 @@ func (r *round) fillReport(ctx context.Context, steps []plan.Step) {
 		}
 	}
 	r.report.Inequalities = plan.CompareDatabases(r.want, r.seen)
+	r.report.AwaitingStandbys = plan.ListAwaitingStandbys(r.want, r.seen[0])
 	r.report.HasNoPlaceForShards = plan.HasNoPlaceForShards(r.want, r.seen[0])
 	r.report.Prepared = r.Admin.listOldPrepared(r.want, r.seen)
 	if waits := plan.Waits(r.want, r.seen); len(r.report.Differences) == 0 && len(waits) > 0 {

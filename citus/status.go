@@ -22,6 +22,8 @@ type DatabaseStatus struct {
 	Problems    []plan.Finding  `json:"problems,omitempty"`    // need an operator
 	Waits       []plan.Finding  `json:"waits,omitempty"`       // what the reconciliation is waiting for
 	Prepared    []plan.Prepared `json:"prepared,omitempty"`    // old prepared transactions of any database
+	// AwaitingStandbys says which new workers take no shards yet. It does not affect InSync.
+	AwaitingStandbys []plan.Finding `json:"awaiting_standbys,omitempty"`
 }
 
 // InSync reports whether every node answered, Citus has synchronized all of them, and nothing differs.
@@ -111,6 +113,7 @@ func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus
 	seen, failed := adm.Dialer.ObserveAll(ctx, want, adm.observeWithRetry)
 	d := DatabaseStatus{Database: want.Database, Waits: plan.Waits(want, seen)}
 	d.Prepared = adm.listOldPrepared(want, seen)
+	d.AwaitingStandbys = plan.ListAwaitingStandbys(want, seen[0])
 	refused, _ := adm.findRefusedOwners(ctx, want, seen, adm.Dialer.DialOnce) // A failed server is reported anyway.
 	orphans := adm.findOrphanedShards(ctx, want, seen, adm.Dialer.DialOnce)
 	d.Problems = slices.Concat(plan.Problems(want, seen), orphans, refused)

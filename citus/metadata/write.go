@@ -165,6 +165,9 @@ const avoidWakingDaemon = `UPDATE pg_dist_node SET metadatasynced = false WHERE 
 	(SELECT FROM pg_stat_activity WHERE application_name = 'Citus Maintenance Daemon'
 		AND backend_type <> 'client backend' AND datname = current_database())`
 
+// UnmarkSQL resets the noderack of group $1 if it is $2.
+const UnmarkSQL = "UPDATE pg_dist_node SET noderack = DEFAULT WHERE groupid = $1::int AND noderack = $2"
+
 func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
 	what := step.Difference().String()
 	switch s := step.(type) {
@@ -196,6 +199,17 @@ func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
 		queue(b, what, nil, "SELECT citus_set_coordinator_host($1, $2::int)", s.Addr.Host, s.Addr.Port)
 	case plan.AddNode:
 		queue(b, what, nil, "SELECT citus_add_node($1, $2::int, $3::int)", s.Addr.Host, s.Addr.Port, int(s.Group))
+		if s.AwaitsStandbys {
+			const disallow = "SELECT citus_set_node_property($1, $2::int, 'shouldhaveshards', false)"
+			const mark = "UPDATE pg_dist_node SET noderack = $3 WHERE nodename = $1 AND nodeport = $2::int"
+			queue(b, what, nil, disallow, s.Addr.Host, s.Addr.Port)
+			queue(b, what, expectOneRow, mark, s.Addr.Host, s.Addr.Port, plan.RackAwaitsStandbys)
+		}
+	case plan.AllowShards: // A drain may have removed the mark since the row was read.
+		const allow = `SELECT citus_set_node_property(nodename, nodeport, 'shouldhaveshards', true) FROM pg_dist_node
+			WHERE groupid = $1::int AND noderack = $2`
+		queue(b, what, nil, allow, int(s.Row.Group), plan.RackAwaitsStandbys)
+		queue(b, what, nil, UnmarkSQL, int(s.Row.Group), plan.RackAwaitsStandbys)
 	case plan.AdvanceGroupSequence:
 		const advance = "SELECT setval('pg_dist_groupid_seq', $1::int) FROM pg_dist_groupid_seq WHERE last_value <= $1"
 		queue(b, what, nil, advance, int(s.Highest))

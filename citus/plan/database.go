@@ -44,7 +44,7 @@ func (d *differ) addWorker(g fsm.GroupID) {
 		d.add(CopyAccess{Group: g})
 		return
 	}
-	d.add(AddNode{Group: g, Addr: d.want.Primaries[g].Addr})
+	d.add(AddNode{Group: g, Addr: d.want.Primaries[g].Addr, AwaitsStandbys: d.lacksStandbys(g)})
 }
 
 // CompareDatabases returns how the databases of the registered workers differ from the coordinator's. Matriarch does

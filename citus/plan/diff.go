@@ -227,11 +227,11 @@ func (d *differ) diffWorkerCopy(g fsm.GroupID) {
 
 // isSameRow reports whether a row in a worker's pg_dist_node matches the corresponding row on the coordinator. It
 // ignores the address, which is corrected separately, and metadatasynced, which matters only on the coordinator. It
-// also ignores shouldhaveshards, which the operator controls. For a node that awaits activation it ignores isactive and
-// hasmetadata too, because the activation will set them on all nodes.
+// also ignores shouldhaveshards, which the operator controls, and noderack, which Citus does not use. For a node that
+// awaits activation it ignores isactive and hasmetadata too, because the activation will set them on all nodes.
 func (d *differ) isSameRow(coordinatorRow, workerRow Row) bool {
 	workerRow.Addr, workerRow.Synced = coordinatorRow.Addr, coordinatorRow.Synced
-	workerRow.TakesShards = coordinatorRow.TakesShards
+	workerRow.TakesShards, workerRow.Rack = coordinatorRow.TakesShards, coordinatorRow.Rack
 	if d.isInactive(coordinatorRow) {
 		workerRow.Active, workerRow.HasMetadata = coordinatorRow.Active, coordinatorRow.HasMetadata
 	}
@@ -304,6 +304,7 @@ func (d *differ) diffMembers() {
 			d.addWorker(g)
 		}
 	}
+	d.allowShards()
 	d.addSecondaries()
 	for _, r := range slices.Backward(d.coordinatorRows) {
 		if !r.IsPrimary() && (d.want.IsRetired(r.Group) || d.isSurplus(r)) {

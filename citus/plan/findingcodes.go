@@ -25,6 +25,9 @@ var (
 	AccessPending = coded.Declare1(findingCode("access_pending"), func(group arg[fsm.GroupID]) string {
 		return fmt.Sprintf("group %s does not have the coordinator's privileges on the database yet", group)
 	})
+	ShardsNotAllowed = coded.Declare1(findingCode("shards_not_allowed"), func(group arg[fsm.GroupID]) string {
+		return fmt.Sprintf("group %s need no longer wait for standbys before it takes shards", group)
+	})
 	StandbyRowMissing = coded.Declare2(findingCode("standby_row_missing"), func(
 		group arg[fsm.GroupID], address arg[Addr],
 	) string {
@@ -194,6 +197,14 @@ var (
 		return fmt.Sprintf("rebalance task %s failed (retries: %s): %s", task, retries, message)
 	})
 )
+
+// StandbysAwaited says why a new worker takes no shards. The metadata is in sync nevertheless.
+var StandbysAwaited = coded.Declare3(findingCode("standbys_awaited"), func(
+	group arg[fsm.GroupID], standbys arg[int], required arg[coded.Expected[int]],
+) string {
+	return fmt.Sprintf("group %s takes no shards until it has as many synchronous standbys as the other workers "+
+		"(%s of %s)", group, standbys, required)
+})
 
 // These codes say how a worker's database differs from the coordinator's.
 var (

@@ -30,6 +30,8 @@ type SetCoordinatorHost struct{ Addr Addr }
 type AddNode struct {
 	Group fsm.GroupID
 	Addr  Addr
+	// AwaitsStandbys registers the worker with shouldhaveshards off, and with the mark RackAwaitsStandbys.
+	AwaitsStandbys bool
 }
 
 // AdvanceGroupSequence is the step that moves pg_dist_groupid_seq past the cluster's highest group number. Citus takes

@@ -52,6 +52,7 @@ type Wanted struct {
 	Primaries   map[fsm.GroupID]Primary     // every group of the cluster; 0 is the coordinator
 	Secondaries map[fsm.GroupID][]Secondary // nil: no standby is registered
 	Standbys    map[Addr]Member             // all members that hold no lease, registered or not
+	Protection  map[fsm.GroupID]Protection  // of the worker groups that can have a synchronous standby
 	PoolPort    int                         // of the connection pooler on every node; 0 if there is none
 	Retired     []fsm.GroupID               // retired or lost groups: their rows must go, even if in Primaries
 	Lost        []fsm.GroupID               // groups whose data was abandoned; Retired includes them
@@ -79,6 +80,7 @@ func Want(s *fsm.State, database string, silent ...fsm.NodeID) (Wanted, error) {
 	w := Wanted{
 		Database: database, Databases: set.Databases, Primaries: map[fsm.GroupID]Primary{},
 		Standbys: standbysByAddr(s), PoolPort: set.CitusPoolPort, Origin: s.Cluster.Origin,
+		Protection: map[fsm.GroupID]Protection{},
 	}
 	if set.CitusSecondaries {
 		w.Secondaries = map[fsm.GroupID][]Secondary{}
@@ -91,6 +93,9 @@ func Want(s *fsm.State, database string, silent ...fsm.NodeID) (Wanted, error) {
 		if g.Retired || g.Lost {
 			w.Retired = append(w.Retired, id)
 			continue
+		}
+		if protection := ProtectionOf(s, id); id != 0 && protection.Configured > 0 {
+			w.Protection[id] = protection
 		}
 		n, ok := s.Primary(id)
 		if id == 0 && !ok { // A promoted coordinator's rows must be correct before clients or its daemon use them.

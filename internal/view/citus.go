@@ -88,6 +88,8 @@ type CitusStatus struct {
 	Problems    []string    `json:"problems,omitempty"`
 	Waits       []string    `json:"waits,omitempty"`
 	RepairError string      `json:"repair_error,omitempty"` // why the Raft leader's last reconciliation failed
+
+	AwaitingStandbys []string `json:"awaiting_standbys,omitempty"`
 }
 
 // AddRepairErrors copies the Raft leader's last errors from st to the databases that are not in sync.
@@ -116,6 +118,7 @@ func NewCitusStatus(d citus.DatabaseStatus) CitusStatus {
 	s := CitusStatus{
 		DatabaseStatus: d, Differences: plan.DescribeEach(d.Differences),
 		Problems: plan.DescribeEach(d.Problems), Waits: plan.DescribeEach(d.Waits),
+		AwaitingStandbys: plan.DescribeEach(d.AwaitingStandbys),
 	}
 	for _, n := range d.Nodes {
 		s.Nodes = append(s.Nodes, CitusNode{n, n.Error.String()})

@@ -439,6 +439,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{"join a worker group, or allow shards on the coordinator", "matriarch citus drain 0 --undo"},
 		},
 		{
+			"worker-awaits-standby", Note, "citus-metadata", "allows shards there once it has the standbys",
+			NextStep{"join a standby, or accept the risk", "matriarch citus drain G --undo"},
+		},
+		{
 			"database-unlisted", Note, "citus-metadata", "does not update its pg_dist_node after a failover",
 			NextStep{Advice: "drop the database, or add it to the setting databases"},
 		},

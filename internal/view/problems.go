@@ -288,12 +288,13 @@ func (f *problemFinder) checkCitus() {
 		f.add("prepared-transaction", x.Group, "", "%s", plan.DescribePrepared(x)).
 			Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
 	}
-	var withoutShards []string
+	var withoutShards, awaitingStandbys []string
 	for _, database := range md.Rows {
 		if isUnderWay(database) {
 			f.addForCluster("citus-work", "in database %s, %s", database.Database, database.UnderWay).
 				Since = database.UnderWayAt
 		}
+		awaitingStandbys = append(awaitingStandbys, plan.DescribeEach(database.AwaitingStandbys)...)
 		if database.HasNoPlaceForShards {
 			withoutShards = append(withoutShards, database.Database)
 		}
@@ -309,6 +310,10 @@ func (f *problemFinder) checkCitus() {
 				p.Step = NextStep{"correct the cause or choose another --mode, then start the job again", p.Help}
 			}
 		}
+	}
+	slices.Sort(awaitingStandbys)
+	for _, text := range slices.Compact(awaitingStandbys) {
+		f.addForCluster("worker-awaits-standby", "%s", text)
 	}
 	if len(withoutShards) > 0 {
 		f.addForCluster("no-place-for-shards", "no group takes shards, so tables cannot be distributed in %s",

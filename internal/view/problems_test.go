@@ -630,6 +630,14 @@ var problemCases = []struct {
 		}),
 	},
 	{
+		"worker-awaits-standby",
+		"group 2 takes no shards until it has as many synchronous standbys as the other workers (0 of 1)", 0,
+		statusWith(func(st *view.Status) {
+			awaiting := []plan.Finding{{Code: "standbys_awaited", Args: []string{"2", "0", "1"}}}
+			st.Metadata.Rows = []citus.Report{{AwaitingStandbys: awaiting}, {AwaitingStandbys: awaiting}}
+		}),
+	},
+	{
 		"no-place-for-shards", "no group takes shards, so tables cannot be distributed in app", 0,
 		statusWith(func(st *view.Status) {
 			st.Metadata.Rows = []citus.Report{{Database: "app", HasNoPlaceForShards: true}, {Database: "web"}}

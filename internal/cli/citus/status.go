@@ -134,7 +134,7 @@ func renderDifferences(w tty.Stream, d view.CitusStatus) {
 	for _, x := range d.Problems {
 		w.Item(tty.Yellow, "  ! ", x)
 	}
-	for _, x := range d.Waits {
+	for _, x := range slices.Concat(d.Waits, d.AwaitingStandbys) {
 		w.PlainItem("  - ", x)
 	}
 	for _, x := range d.Differences {

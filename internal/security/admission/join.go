@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
@@ -358,9 +359,9 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 	}
 	if g != 0 && len(s.Members(g)) == 1 {
 		out.Warnings = append(out.Warnings, view.MissingSlotWarnings(s, g)...)
-		if s.Groups[0].Strict && !s.Groups[g].Strict {
-			out.Warnings = append(out.Warnings, fmt.Sprintf("unlike the coordinator, group %d is not strict: once it "+
-				"has a standby, run 'matriarch config set --group %[1]d strict=true'", g))
+		if plan.WillAwaitStandbys(s, g) {
+			out.Warnings = append(out.Warnings, fmt.Sprintf("group %d takes no shards until it has as many "+
+				"synchronous standbys as the other workers", g))
 		}
 	}
 	if slices.Contains(decide.ListUnprotectedGroups(s), g) {

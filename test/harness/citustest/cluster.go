@@ -36,6 +36,7 @@ type Cluster struct {
 	Servers map[fsm.GroupID]*Server
 
 	Standbys       map[fsm.GroupID][]plan.Secondary // nil if no standby should be registered
+	Protection     map[fsm.GroupID]plan.Protection
 	PoolPort       int
 	RetiredGroups  []fsm.GroupID
 	ExtraDatabases []string // databases to manage besides AppDB
@@ -73,7 +74,7 @@ func NewCluster(t *testing.T, workers int, settings ...string) *Cluster {
 func (f *Cluster) Want() plan.Wanted {
 	w := plan.Wanted{
 		Database: AppDB, Primaries: map[fsm.GroupID]plan.Primary{},
-		Secondaries: f.Standbys, PoolPort: f.PoolPort, Retired: f.RetiredGroups,
+		Secondaries: f.Standbys, PoolPort: f.PoolPort, Retired: f.RetiredGroups, Protection: f.Protection,
 	}
 	for g, s := range f.Servers {
 		w.Primaries[g] = plan.Primary{}
