@@ -40,6 +40,8 @@ type Group struct {
 	StoppedCleanly bool `json:"stopped_cleanly,omitempty"`
 	// ColdStartAt is the time of the last ColdStart. The next grant clears it.
 	ColdStartAt time.Time `json:"cold_start_at,omitzero"`
+	// StrictPending means that the group inherits strict=true from the other workers as soon as it has the standbys.
+	StrictPending bool `json:"strict_pending,omitempty" since:"4"`
 	// Retired means that the group has left the Citus metadata, so that even its last member may be removed.
 	Retired bool `json:"retired,omitempty"`
 	// RetiredAt is when the group left the Citus metadata. It is zero unless the group is retired.

@@ -83,6 +83,9 @@ func (c GroupSet) apply(e transition) Result {
 		g.Lost = true
 		e.record(g, Event{Kind: EventDataAbandoned, By: c.By})
 	}
+	if _, setsStrict := c.Values["strict"]; setsStrict {
+		g.StrictPending = false
+	}
 	for key := range c.Values {
 		e.recordAuthor(GroupKey(c.Group, key), c.By)
 	}
@@ -109,7 +112,8 @@ func (c GroupSet) apply(e transition) Result {
 }
 
 // newGroupLikeWorkers returns a new group with the settings that all worker groups share. It does not inherit mode=off,
-// a pause of automatic failover, or strict, which would block the group until it has a standby.
+// strict=false or a pause of automatic failover. It inherits strict=true only later, because that would block the
+// group's registration, and then the whole cluster's DDL, until it has a standby.
 func (s *State) newGroupLikeWorkers(id GroupID) Group {
 	g := s.Cluster.Settings.NewGroup(id)
 	var shared SettingValues
@@ -120,7 +124,9 @@ func (s *State) newGroupLikeWorkers(id GroupID) Group {
 		own := SettingValues(GroupSettings(&worker).Values())
 		if shared == nil {
 			shared = own
+			g.StrictPending = s.Cluster.ActiveProtocol >= strictPendingProtocol
 		}
+		g.StrictPending = g.StrictPending && (worker.Strict || worker.StrictPending)
 		maps.DeleteFunc(shared, func(key, value string) bool {
 			keepsDefault := key == "mode" && worker.Mode == Off || key == AutomaticFailover || key == "strict"
 			return keepsDefault || value != own[key]
@@ -128,6 +134,19 @@ func (s *State) newGroupLikeWorkers(id GroupID) Group {
 	}
 	_ = GroupSet{Values: shared}.SetValues(&g) // The values of other groups are valid.
 	return g
+}
+
+// strictPendingProtocol is the first protocol version in which a new group inherits strict=true.
+const strictPendingProtocol = 4
+
+// inheritStrict makes a new group strict if that is pending, and if its confirmed synchronous set permits it.
+func inheritStrict(e transition, g *Group) {
+	if !g.StrictPending || g.Sync.Target().K < g.RequiredStandbys() {
+		return
+	}
+	before := g.Replication()
+	g.Strict, g.StrictPending = true, false
+	e.record(*g, Event{Kind: EventReplication, Before: before, After: g.Replication()})
 }
 
 // CheckCanBeLost returns an error if the group's state does not allow an operator to abandon its data.

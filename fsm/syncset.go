@@ -216,6 +216,7 @@ func (c SyncConfirm) apply(e transition) Result {
 	if !opened {
 		openToClients(e, &g, CauseFirstCommit)
 	}
+	inheritStrict(e, &g)
 	return e.store(g)
 }
 

@@ -80,7 +80,6 @@ func Want(s *fsm.State, database string, silent ...fsm.NodeID) (Wanted, error) {
 	w := Wanted{
 		Database: database, Databases: set.Databases, Primaries: map[fsm.GroupID]Primary{},
 		Standbys: standbysByAddr(s), PoolPort: set.CitusPoolPort, Origin: s.Cluster.Origin,
-		Protection: map[fsm.GroupID]Protection{},
 	}
 	if set.CitusSecondaries {
 		w.Secondaries = map[fsm.GroupID][]Secondary{}
@@ -95,6 +94,9 @@ func Want(s *fsm.State, database string, silent ...fsm.NodeID) (Wanted, error) {
 			continue
 		}
 		if protection := ProtectionOf(s, id); id != 0 && protection.Configured > 0 {
+			if w.Protection == nil {
+				w.Protection = map[fsm.GroupID]Protection{}
+			}
 			w.Protection[id] = protection
 		}
 		n, ok := s.Primary(id)
