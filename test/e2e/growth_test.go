@@ -50,6 +50,8 @@ func TestCitusGrowsAndShrinks(t *testing.T) {
 	c.Join(3, "d1")
 	c.WaitHealthy()
 	waitMetadataInSync(c, coord)
+	require.Contains(t, runCommand(c, coord, "citus", "status").Out, "group 2 takes no shards until")
+	mustRun(t, coord, "citus", "drain", "2", "3", "--undo")
 	old := c.WaitPrimary(1)
 	stallMoves(t, old)
 	mustRun(t, coord, "citus", "rebalance", "--strategy", "by_shard_count", "--parallel")

@@ -123,7 +123,7 @@ func TestHostileOwnerNeverRunsAsSuperuser(t *testing.T) {
 			waitMetadataInSync(c, c1)
 		}
 	}
-	runAll("citus rebalance --strategy by_shard_count --watch --yes")
+	runAll("citus drain 2 --undo,citus rebalance --strategy by_shard_count --watch --yes")
 	const countShardsSQL = "SELECT pg_catalog.count(*) FROM pg_dist_placement WHERE groupid OPERATOR(pg_catalog.=) 2"
 	if n, err := cluster.Query[int](c1, "shop", countShardsSQL); n != 2 {
 		t.Errorf("the new group has %d shards, want one of each table: %v", n, err)

@@ -56,8 +56,8 @@ func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
 }
 
 // requestRebalance asks the Raft leader to start a shard rebalance, and returns the IDs of the Citus jobs. It returns
-// an error until this group's primary is in pg_dist_node, with synced metadata, in every database, and until a
-// standby site has every group.
+// an error until this group's primary has synced metadata and takes shards in every database, and until a standby site
+// has every group.
 func (adm *Admin) requestRebalance(ctx context.Context) (jobs []int64, err error) {
 	s := adm.Env.State()
 	ws, err := plan.WantAll(s)
@@ -68,12 +68,14 @@ func (adm *Admin) requestRebalance(ctx context.Context) (jobs []int64, err error
 		return nil, errors.New(view.DescribeUnprotectedGroup(s, groups[0]))
 	}
 	g := adm.Env.Group()
-	isSyncedPrimary := func(r citus.NodeRow) bool { return r.Group == g && r.Role == plan.RolePrimary && r.Synced }
+	isReady := func(r citus.NodeRow) bool {
+		return r.Group == g && r.Role == plan.RolePrimary && r.Synced && r.TakesShards
+	}
 	for _, d := range adm.Citus.Admin.Status(ctx, ws) {
 		if !slices.ContainsFunc(d.Nodes, func(n citus.NodeStatus) bool {
-			return n.Group == 0 && slices.ContainsFunc(n.Rows, isSyncedPrimary)
+			return n.Group == 0 && slices.ContainsFunc(n.Rows, isReady)
 		}) {
-			return nil, fmt.Errorf("group %d is not registered in database %s yet", g, d.Database)
+			return nil, fmt.Errorf("group %d takes no shards in database %s yet", g, d.Database)
 		}
 	}
 	leader, ok := s.Nodes[adm.Env.Consensus.Status().Leader]
