@@ -104,6 +104,7 @@ func TestCitusUpgrade(t *testing.T) {
 	c.WaitHealthy()
 	b1 := c.Named("b1")
 	waitMetadataInSync(c, b1)
+	mustRun(t, b1, "citus", "drain", "2", "--undo") // The group has no standby.
 	c.WaitPrimary(0).Exec("app", "CREATE TABLE facts (id bigint)",
 		"SELECT create_distributed_table('facts', 'id', shard_count => 4)",
 		"INSERT INTO facts SELECT generate_series(1, 100)")

@@ -130,7 +130,7 @@ func (d *Demo) waitHealthy(ctx context.Context, start time.Time) (time.Duration,
 		if len(f.HealthProblems) > 0 {
 			last = strings.Join(f.HealthProblems, "; ")
 		}
-		healthy := f.Healthy && len(f.Members) == len(d.Nodes())
+		healthy := f.Healthy && len(f.Members) == len(d.Nodes()) && !isAwaitingStandbys(st)
 		p.show(formatProgress(f, len(d.Nodes()), healthy))
 		return healthy, nil
 	})
@@ -166,4 +166,17 @@ func formatProgress(f view.Cluster, nodes int, healthy bool) string {
 		return text + ", registered with Citus: healthy"
 	}
 	return text
+}
+
+// isAwaitingStandbys reports whether a worker takes no shards yet, so that the demo's table would leave it out.
+func isAwaitingStandbys(st view.Status) bool {
+	if st.Metadata == nil {
+		return false
+	}
+	for _, database := range st.Metadata.Rows {
+		if len(database.AwaitingStandbys) > 0 {
+			return true
+		}
+	}
+	return false
 }
