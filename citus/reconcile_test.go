@@ -306,15 +306,15 @@ func TestFrozenWorkerDoesNotBlockReconciliation(t *testing.T) {
 	}
 }
 
-// TestNewAddressIsPublishedBeforeConnecting checks that the other nodes get a new primary's address before the leader
-// has connected to that primary. Their clients are waiting for the address.
-func TestNewAddressIsPublishedBeforeConnecting(t *testing.T) {
+// TestSilentNewPrimaryIsPublished checks that the other nodes get a new primary's address even if the leader cannot ask
+// that primary for its prepared transactions. Their clients are waiting for the address.
+func TestSilentNewPrimaryIsPublished(t *testing.T) {
 	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	f.Pool.Dialer.TimeoutFactor = 30
+	f.Pool.Dialer.TimeoutFactor = citustest.ShortTimeoutFactor
 	published, done := make(chan struct{}), make(chan struct{})
 	go func() { // The new primary does not answer until the other nodes have its address.
 		c, err := ln.Accept()

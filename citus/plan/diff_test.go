@@ -155,7 +155,9 @@ func TestDiff(t *testing.T) {
 			for g := range a {
 				edit(a, g, func(x *Actual) { x.Rows, x.LocalGroup = nil, 0 })
 			}
-		}, []Step{SetCoordinatorHost{addr("c")}, AddNode{Group: 1, Addr: addr("w1")}, AddNode{Group: 2, Addr: addr("w2")}}},
+		}, []Step{
+			SetCoordinatorHost{addr("c")}, AddNode{Group: 1, Addr: addr("w1")}, AddNode{Group: 2, Addr: addr("w2")},
+		}},
 		{"new group", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[3] = Primary{Addr: addr("w3")}
 			a[3] = Actual{Extension: "13.2-1", Ready: true}

@@ -396,6 +396,7 @@ func (l *siteLab) startCitusSites(pointEvery string) {
 	l.add(2, "a2")
 	l.WaitHealthy()
 	waitMetadataInSync(l.Cluster, l.Nodes[0])
+	runCommand(l.Cluster, l.Nodes[0], "citus", "drain", "2", "--undo") // The group has no standby.
 	runCommand(l.Cluster, l.Nodes[0], "config", "set", "backup=pgbackrest", "restore_point_every="+pointEvery)
 	createBankTables(l.Cluster)
 }
