@@ -5,6 +5,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/proxy/login"
+	"matriarch/internal/proxy/session"
 	"matriarch/transport/rpc"
 )
 
@@ -49,4 +50,19 @@ var CancelQuery = rpc.Declare(rpc.Call[[]byte, bool]{
 var CanCommit = rpc.Declare(rpc.Call[fsm.Epoch, bool]{
 	Name: "can_commit", Timeout: time.Second,
 	Purpose: "ask a primary whether it can commit", Allowed: rpc.DatabaseNode,
+})
+
+// BackendQuestion concerns a client's backend on the given node.
+type BackendQuestion struct {
+	Question     session.Question `json:"question"`
+	Node         fsm.NodeID       `json:"node"`
+	Group        fsm.GroupID      `json:"group"`
+	PID          uint32           `json:"pid"`
+	MayBeStandby bool             `json:"may_be_standby,omitempty"` // The client uses the port for readers.
+}
+
+// AskAboutBackend asks a server's node whether a client's backend may be cancelled, or has really committed.
+var AskAboutBackend = rpc.Declare(rpc.Call[BackendQuestion, session.Answer]{
+	Name: "ask_about_backend", Timeout: time.Minute,
+	Purpose: "ask about the commit of a proxy's client", Allowed: rpc.DatabaseNode,
 })

@@ -21,9 +21,9 @@
 //   - After WaitLimit, the client gets SQLSTATE 57P03 with a message that names the role that the proxy waited for.
 //
 // A cancel request identifies a session only by process ID and secret key, so the proxy does not know which server has
-// the session. It sends the request to every listed server. An encrypted cancel request (libpq 17, pgx) looks like a
-// new session and reaches only one server. If the listener has several servers, that may be the wrong server, which
-// ignores the request. On the primary's listener, cancel requests always work.
+// the session. It sends the request to every listed server, unless that server's agent says that the process is
+// committing. An encrypted cancel request (libpq 17, pgx) looks like a new session and reaches only one server,
+// unchecked. If the listener has several servers, that may be the wrong server, which ignores the request.
 //
 // PostgreSQL sees the proxy's address as the client's, in pg_hba.conf and in pg_stat_activity. Rules by client address
 // therefore do not work behind the proxy. PostgreSQL does not understand the PROXY protocol, so the proxy sends no

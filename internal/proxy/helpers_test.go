@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/internal/proxy/session"
 )
 
 // testTimeout bounds every wait in these tests.
@@ -65,6 +66,10 @@ func (s *source) Changed() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.changed
+}
+
+func (s *source) AskAboutBackend(context.Context, BackendQuestion) session.Answer {
+	return session.NoAnswer
 }
 
 func (s *source) ClusterID() string { return "cluster" }

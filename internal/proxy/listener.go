@@ -26,10 +26,6 @@ const (
 	// connection can deliver a cancel request or receive an error message. Further connections are closed at once.
 	maxExcessConns = 64
 
-	// maxCancelsPerServer limits the concurrent connections that forward cancel requests to one server. The limit is
-	// needed because each cancel request goes to every server.
-	maxCancelsPerServer = 32
-
 	acceptPause, maxAcceptPause = 5 * time.Millisecond, time.Second
 )
 
@@ -47,9 +43,10 @@ type listener struct {
 	count    counters
 	stopping context.Context // ends when the node begins to stop
 
-	moveSource MoveSource
-	holds      *holds
-	verifiers  verifierCache
+	moveSource  MoveSource
+	holds       *holds
+	verifiers   verifierCache
+	cancellable sync.Map // see acceptCancels
 }
 
 // run accepts clients until ctx ends, and returns when all their connections are closed. It returns an error only if
@@ -268,44 +265,6 @@ func (v *clientConn) refuse(reason Reason, sqlState, message, hint string) error
 	}
 	v.l.count.addRefusal(reason)
 	return nil
-}
-
-// forwardCancel forwards a cancel request to a movable session's backend, or else to every server of the listener. It
-// waits until the servers have processed the request, because the client takes the closing of its connection as
-// confirmation.
-func (v *clientConn) forwardCancel() error {
-	v.l.count.cancels.Add(1)
-	key := v.packet.raw[packetHeaderLen:]
-	if v.l.MovesSessions && (v.l.cancelMovable(v.ctx, key) || v.l.moveSource.BroadcastCancel(v.ctx, key)) {
-		return nil
-	}
-	var wg sync.WaitGroup
-	for _, t := range v.l.balancer.listTargets() {
-		wg.Go(func() { v.l.sendCancel(v.ctx, t.Addr, v.packet.raw) })
-	}
-	wg.Wait()
-	return nil
-}
-
-func (l *listener) sendCancel(ctx context.Context, address string, request []byte) {
-	ctx, cancel := context.WithTimeout(ctx, l.ConnectTimeout)
-	defer cancel()
-	var server *net.TCPConn
-	release, err := l.cancels.Acquire(ctx, address, maxCancelsPerServer)
-	if err == nil {
-		defer release()
-		server, err = l.connect(ctx, address)
-	}
-	if err != nil {
-		l.log.Debug("could not forward a cancel request", "server", address, "error", err)
-		return
-	}
-	defer server.Close()
-	defer context.AfterFunc(ctx, func() { _ = server.SetDeadline(expiredDeadline) })()
-	_, err = server.Write(request)
-	if err == nil {
-		_, _ = io.CopyN(io.Discard, server, 1) // Wait until PostgreSQL closes the connection.
-	}
 }
 
 // clientCounter counts the open connections from each client IP address, to enforce MaxPerClient.

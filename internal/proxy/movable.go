@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -107,15 +106,23 @@ func (c *movableConn) run() (err error) {
 	}
 	c.l.count.active.Add(1)
 	defer c.l.count.active.Add(-1)
-	if err != nil || c.startup.isReplication {
+	var repeatsLogin session.Route
+	if err != nil || c.startup.isReplication { // The session cannot move. It relays the rest of another method's login.
 		c.l.holds.unregister(c)
+		c.session.SetHold(nil)
 		c.assigned.markAsPassingThrough(c.clientAddr, server)
-		return c.relayUnmovable(server, err == nil)
+	} else {
+		repeatsLogin = c
+		c.assigned.describe.Store(func() SessionInfo { return c.describe(c.session.Status()) })
+		defer c.dismissAfter(c.l.stopping, "The proxy's node is stopping. Connect again.")()
+		defer c.dismissAfter(c.assigned.unwanted, "Another server takes this port's sessions now. Connect again.")()
 	}
-	c.assigned.describe.Store(func() SessionInfo { return c.describe(c.session.Status()) })
-	first := session.Server{Conn: server, Address: c.assigned.Addr, Lifetime: c.assigned.ctx}
-	defer c.dismissAfter(c.l.stopping, "The proxy's node is stopping. Connect again.")()
-	defer c.dismissAfter(c.assigned.unwanted, "Another server takes this port's sessions now. Connect again.")()
+	if hidesWarnings.Match(c.packet.raw) {
+		c.session.AssumeHiddenWarnings()
+	}
+	defer c.l.acceptCancels(c.session, repeatsLogin)()
+	first := c.describeServer()
+	first.Conn = server
 	err = c.session.Run(c.ctx, first, c)
 	status := c.session.Status()
 	if status.LoginFailure != nil {
@@ -130,6 +137,12 @@ func (c *movableConn) run() (err error) {
 		c.l.count.roleLost.Add(1)
 	}
 	return err
+}
+
+// describeServer returns the assigned server, without a connection.
+func (c *movableConn) describeServer() session.Server {
+	t := c.assigned.Target
+	return session.Server{Address: t.Addr, Lifetime: c.assigned.ctx, Agent: c.l.newAgent(t), HasWorkers: t.HasWorkers}
 }
 
 // dismissAfter makes the session end between two transactions once trigger has ended, unless stop is called before.
@@ -231,30 +244,6 @@ func (c *movableConn) logRefusal(failure *pgconn.PgError) {
 		"database", c.startup.database, "sqlstate", failure.Code, "reason", failure.Message)
 }
 
-// relayUnmovable relays a session that cannot move, until either side ends or the server loses its role.
-func (c *movableConn) relayUnmovable(server *login.Server, isLoggedIn bool) (err error) {
-	ctx, client := c.assigned.ctx, c.stream
-	stop := func() { _, _ = client.SetDeadline(expiredDeadline), server.Close() }
-	defer context.AfterFunc(ctx, stop)()
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		_, _ = io.Copy(server, client)
-		_ = server.SetReadDeadline(time.Now().Add(lingerTime))
-	}()
-	if !isLoggedIn {
-		err = server.RelayRequests(client)
-	}
-	if err == nil {
-		_, err = io.Copy(client, server)
-	} else if errors.As(err, new(login.Refusal)) {
-		err = c.reportLoginFailure(err)
-	}
-	stop()
-	<-ended
-	return err
-}
-
 func (c *movableConn) describe(status session.Status) SessionInfo {
 	return SessionInfo{
 		Client: c.clientAddr.String(), User: c.startup.user, Database: c.startup.database, PID: status.PID,
@@ -288,7 +277,7 @@ func (c *movableConn) AwaitSuccessor(ctx context.Context, operation string) (ses
 	next.describe.Store(old.describe.Load())
 	c.assigned = next
 	c.l.holds.register(c, next.key())
-	return session.Server{Address: next.Addr, Lifetime: next.ctx}, nil
+	return c.describeServer(), nil
 }
 
 // LogIn implements session.Route.
@@ -301,24 +290,4 @@ func (c *movableConn) LogIn(ctx context.Context, address string) (net.Conn, erro
 		_ = server.Close()
 	}
 	return server, err
-}
-
-// Cancel cancels the query of the movable session whose client has this process ID and secret key. It reports whether
-// there is such a session.
-func (p *Proxy) Cancel(ctx context.Context, key []byte) (isFound bool) {
-	for _, l := range p.listeners {
-		isFound = isFound || l.cancelMovable(ctx, key)
-	}
-	return isFound
-}
-
-func (l *listener) cancelMovable(ctx context.Context, key []byte) (isFound bool) {
-	found := l.holds.list(func(c *movableConn, _ targetKey) bool { return c.session.HasCancelKey(key) })
-	for _, c := range found {
-		c.session.Cancel(ctx, func(address string, key []byte) {
-			header := binary.BigEndian.AppendUint32(nil, uint32(packetHeaderLen+len(key)))
-			l.sendCancel(ctx, address, append(binary.BigEndian.AppendUint32(header, codeCancel), key...))
-		})
-	}
-	return len(found) > 0
 }

@@ -19,6 +19,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/proxy/login"
+	"matriarch/internal/proxy/session"
 	"matriarch/test/harness/pgserver"
 	"matriarch/transport/pki"
 )
@@ -28,12 +29,15 @@ func TestMain(m *testing.M) { os.Exit(pgserver.Main(m)) }
 // moveLab is a proxy in mode move in front of one real server. A restart of that server stands for a switchover.
 type moveLab struct {
 	*source
-	t            *testing.T
-	server       *pgserver.Server
-	target       Target
-	proxyLog     *os.File
-	certificates atomic.Pointer[Certificates]
-	isStopping   atomic.Bool
+	t             *testing.T
+	server        *pgserver.Server
+	target        Target
+	proxyLog      *os.File
+	certificates  atomic.Pointer[Certificates]
+	isStopping    atomic.Bool
+	agentFault    atomic.Pointer[session.Answer] // replaces every answer of the agent
+	questions     atomic.Int32
+	missesCommits atomic.Bool // The agent answers as if each commit began only after the question.
 }
 
 const labAccessRules = `hostssl all certified all trust clientcert=verify-ca

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
+	"matriarch/internal/proxy/session"
 	"matriarch/internal/util/dnscache"
 )
 
@@ -62,6 +63,7 @@ type Target struct {
 	PromotedBy string // the ID of the switchover or restart that has promoted the server; empty after a failover
 	IsOpening  bool   // The server may still be read-only.
 	IsLocal    bool   // The server is on the proxy's own node.
+	HasWorkers bool   // The cluster has several groups.
 }
 
 // Source supplies the proxy with the PostgreSQL servers that currently have each role.
@@ -77,6 +79,8 @@ type Source interface {
 	ToleratedSilence() time.Duration
 	// ClusterID identifies the node's cluster.
 	ClusterID() string
+	// AskAboutBackend returns session.NoAnswer if an agent fails to answer before ctx ends.
+	AskAboutBackend(ctx context.Context, q BackendQuestion) session.Answer
 }
 
 // Listener configures one listening port of the proxy. An optional field that is zero takes its default.

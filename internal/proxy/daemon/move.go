@@ -9,6 +9,7 @@ import (
 
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/login"
+	"matriarch/internal/proxy/session"
 	"matriarch/internal/util/poll"
 )
 
@@ -62,6 +63,25 @@ func (s *server) BroadcastCancel(ctx context.Context, key []byte) bool {
 	defer release()
 	isFound, _ := broadcastCancel.call(ctx, s.agent.Load(), key) // The caller falls back to the servers.
 	return isFound
+}
+
+func (s *server) AskAboutBackend(ctx context.Context, q proxy.BackendQuestion) session.Answer {
+	release, err := s.slots.Acquire(ctx, string(q.Question), maxClientRequests)
+	if err != nil {
+		return session.NoAnswer
+	}
+	answers := make(chan session.Answer, 1)
+	go func() { // The slot stays taken for as long as the request occupies a handler of the agent.
+		defer release()
+		answer, _ := askAboutBackend.call(context.WithoutCancel(ctx), s.agent.Load(), q) // An error is NoAnswer.
+		answers <- answer
+	}()
+	select {
+	case answer := <-answers:
+		return answer
+	case <-ctx.Done():
+		return session.NoAnswer
+	}
 }
 
 // Hold sends a request to all proxy processes of the node, and combines their answers.

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/login"
+	"matriarch/internal/proxy/session"
 )
 
 // The agent calls these methods.
@@ -31,6 +32,7 @@ const (
 	reportStats     method[[]proxy.ListenerStats, none]           = "report_stats"
 	fetchVerifier   method[proxy.VerifierRequest, login.Verifier] = "fetch_verifier"
 	broadcastCancel method[[]byte, bool]                          = "broadcast_cancel"
+	askAboutBackend method[proxy.BackendQuestion, session.Answer] = "ask_about_backend"
 )
 
 // Config is everything that is fixed for the life of a proxy process. The process reads it from standard input.

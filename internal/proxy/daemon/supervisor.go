@@ -26,6 +26,7 @@ import (
 
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/login"
+	"matriarch/internal/proxy/session"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
 )
@@ -49,6 +50,8 @@ type Agent interface {
 	// FetchVerifier and BroadcastCancel implement these methods of proxy.MoveSource.
 	FetchVerifier(context.Context, proxy.VerifierRequest) (login.Verifier, error)
 	BroadcastCancel(ctx context.Context, key []byte) (bool, error)
+	// AskAboutBackend implements that method of proxy.Source.
+	AskAboutBackend(context.Context, proxy.BackendQuestion) (session.Answer, error)
 }
 
 // Supervisor keeps one proxy process running, and supplies it and all retired processes with routes.
@@ -237,6 +240,7 @@ func (s *Supervisor) buildHandlers(p *process) handlers {
 	})
 	fetchVerifier.handle(all, s.agent.FetchVerifier)
 	broadcastCancel.handle(all, s.agent.BroadcastCancel)
+	askAboutBackend.handle(all, s.agent.AskAboutBackend)
 	reportStats.handle(all, func(_ context.Context, stats []proxy.ListenerStats) (none, error) {
 		p.stats.Store(&stats)
 		return none{}, nil

@@ -15,7 +15,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"slices"
 
@@ -28,7 +27,7 @@ import (
 const maxMessageSize = 16 << 10
 
 // ErrOtherMethod means that the server wants neither SCRAM nor trust. The client has received that request, and the
-// caller must relay the rest of the session.
+// caller must relay the rest of the login.
 var ErrOtherMethod = errors.New("the authentication method is neither SCRAM nor trust")
 
 // Refusal is an ErrorResponse that ends a login.
@@ -79,18 +78,6 @@ func (s *Server) readRequest() error {
 			return wire.ErrMalformed
 		}
 	}
-}
-
-// RelayRequests continues a login after ErrOtherMethod. It passes the server's requests to the client, up to and
-// including AuthenticationOk. The caller forwards the client's answers.
-func (s *Server) RelayRequests(client io.Writer) (err error) {
-	for err == nil && !s.hasRequested(pgproto3.AuthTypeOk) {
-		err = s.readRequest()
-		if err == nil {
-			_, err = client.Write(s.request)
-		}
-	}
-	return err
 }
 
 func (s *Server) hasRequested(kind uint32) bool {

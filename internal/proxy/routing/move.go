@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/daemon"
 	"matriarch/internal/proxy/login"
+	"matriarch/internal/proxy/session"
 	"matriarch/internal/util/limit"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -63,6 +64,10 @@ func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy, fault func() fsm.
 		defer cancel()
 		s := e.State()
 		return canCommit(s.Groups[s.Nodes[e.Self.NodeID].Group], epoch, fault().Code, pg.Monitor.Observe(ctx)), nil
+	})
+	commits := pgmanager.NewCommits(pg.Sessions)
+	proxy.AskAboutBackend.Handle(e.Router, func(ctx context.Context, q proxy.BackendQuestion) (session.Answer, error) {
+		return answerAboutBackend(ctx, commits, q)
 	})
 	var sessions limit.Semaphores
 	proxy.ReadVerifier.Handle(e.Router, func(ctx context.Context, r proxy.VerifierRequest) (login.Verifier, error) {

@@ -214,7 +214,8 @@ func (ts *targets) computeTargets(s *fsm.State, now time.Time) map[proxy.Kind][]
 			lists[kind] = append(lists[kind], proxy.Target{
 				Node: n.ID, Name: n.Name, Addr: n.Postgres, Epoch: g.Epoch,
 				Group: id, Operation: running, PromotedBy: promotedBy, IsOpening: isOpening, IsLocal: n.ID == ts.self,
-				Draining: isOpening && wait > 0 || g.Op.IsDemoting(g.Epoch) || n.Report.HasForeignData(),
+				HasWorkers: len(s.Groups) > 1,
+				Draining:   isOpening && wait > 0 || g.Op.IsDemoting(g.Epoch) || n.Report.HasForeignData(),
 			})
 		}
 		if ts.standby.Groups == "all" || (id == 0) == (ts.standby.Groups == "coordinator") {

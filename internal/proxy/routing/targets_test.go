@@ -191,8 +191,8 @@ func TestTargetsHaveNodeAndAddress(t *testing.T) {
 	ts := newTestTargets(config.ProxyStandby{Groups: "coordinator"})
 	lists := ts.computeTargets(newCitusState(), time.Unix(1000, 0))
 	want := map[proxy.Kind][]proxy.Target{
-		proxy.Primary: {{Node: "c1", Name: "c1", Addr: "c1:5432", Epoch: currentEpoch}},
-		proxy.Worker:  {{Node: "w1", Name: "w1", Addr: "w1:5432", Epoch: currentEpoch, Group: 1}},
+		proxy.Primary: {{Node: "c1", Name: "c1", Addr: "c1:5432", Epoch: currentEpoch, HasWorkers: true}},
+		proxy.Worker:  {{Node: "w1", Name: "w1", Addr: "w1:5432", Epoch: currentEpoch, Group: 1, HasWorkers: true}},
 		proxy.Standby: {
 			{Node: "c1", Name: "c1", Addr: "c1:5432", IsLastResort: true},
 			{Node: "c2", Name: "c2", Addr: "c2:5432"},

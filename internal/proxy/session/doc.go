@@ -6,8 +6,14 @@
 // then shuts down, the proxy logs in to the next primary, restores the state, and reads it again to compare. In a
 // switchover, that login usually takes place beforehand: see Session.OpenSpare.
 //
+// A cancel request would end a commit's wait for its standbys with a success. Session.Cancel therefore asks the
+// server's Agent first, and a success that is still in doubt waits for that agent's confirmation. A session that cannot
+// move gets no Hold, but the same protection.
+//
 // Invariants:
-//   - The proxy sends queries of its own only during a Hold, and to a spare backend.
+//   - After a forwarded cancel request, the client learns of a commit only once the synchronous standbys have it.
+//     Otherwise the session ends with SQLSTATE 08007, and the backend is left to finish its commit.
+//   - The proxy sends queries of its own to the client's backend only during a Hold.
 //   - A client's message is sent to at most one server. Only the definitions of prepared statements are repeated.
 //   - A session whose state cannot be read or restored ends with SQLSTATE 57P01 and the reason.
 //   - The memory of a session is bounded, whatever the size of its messages.

@@ -89,8 +89,11 @@ func (s *Session) admit(messageType byte) error {
 	}
 	s.isSending = true
 	s.saved.Store(nil)
+	if !s.progress.awaitsAnswer() {
+		s.requestedAt = time.Now()
+	}
 	if s.progress.isIdle() {
-		s.busySince = time.Now()
+		s.busySince = s.requestedAt
 	}
 	s.progress.onClientMessage(messageType)
 	return nil
@@ -135,7 +138,11 @@ func (s *Session) examineAndForward(from *bufio.Reader, size int) error {
 }
 
 func (s *Session) recordRequest(m wire.Message, readMore func() []byte) {
-	if replacesUnnamed := s.observed.record(m, readMore); replacesUnnamed {
+	replacesUnnamed := s.observed.record(m, readMore)
+	if s.observed.parameters.MayHideWarnings {
+		s.AssumeHiddenWarnings()
+	}
+	if replacesUnnamed {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.progress.isReplacingUnnamed = true

@@ -3,8 +3,6 @@ package session
 import (
 	"cmp"
 	"context"
-	"crypto/subtle"
-	"encoding/binary"
 	"errors"
 	"sync"
 	"time"
@@ -12,7 +10,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/internal/proxy/wire"
-	"matriarch/internal/util/poll"
 )
 
 const (
@@ -96,9 +93,7 @@ func (s *Session) Status() Status {
 	if !s.progress.isIdle() || s.isSending || s.hold != nil && s.isWritingToClient.Load() {
 		status.BusyFor = time.Since(s.busySince)
 	}
-	if len(s.backendCancelKey) >= 4 {
-		status.PID = binary.BigEndian.Uint32(s.backendCancelKey)
-	}
+	status.PID = s.backendPID()
 	return status
 }
 
@@ -152,7 +147,7 @@ func (s *Session) tryPark() *Hold {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.hold == nil || !s.progress.isIdle() || s.isSending || s.cancels > 0 {
+	if s.hold == nil || !s.progress.isIdle() || s.isSending || s.isCancelling {
 		return nil
 	}
 	s.phase, s.parkedBy = Probing, s.hold
@@ -269,42 +264,3 @@ func (s *Session) forwardAsync(m wire.Message) error {
 	}
 	return err
 }
-
-// HasCancelKey reports whether the client got this process ID and secret key at its login.
-func (s *Session) HasCancelKey(key []byte) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(key) > 0 && subtle.ConstantTimeCompare(key, s.originalCancelKey) == 1
-}
-
-// Cancel calls send with the address and the key of the current backend, unless the session is idle. If the client's
-// query is being held, Cancel first waits until that query has been sent. It never cancels the proxy's own queries.
-func (s *Session) Cancel(ctx context.Context, send func(address string, key []byte)) {
-	s.mu.Lock()
-	if s.hasWaitingCancel { // Further requests would only tie up the callers.
-		s.mu.Unlock()
-		return
-	}
-	for !s.hasEnded && s.hasDelayedMessage && s.progress.isIdle() {
-		s.hasWaitingCancel = true
-		s.changed.Wait()
-	}
-	wasDelayed := s.hasWaitingCancel
-	s.hasWaitingCancel = false
-	address := s.server.Address
-	key := s.backendCancelKey
-	isBusy := !s.hasEnded && !s.progress.isIdle()
-	began := s.busySince
-	s.cancels++
-	s.mu.Unlock()
-	defer s.update(func() { s.cancels-- })
-	if wasDelayed { // A backend ignores a cancel request until it has read the query, and nothing reports that moment.
-		poll.Sleep(ctx, delayedCancelWait)
-		s.update(func() { isBusy = isBusy && s.busySince.Equal(began) })
-	}
-	if isBusy {
-		send(address, key)
-	}
-}
-
-const delayedCancelWait = 50 * time.Millisecond

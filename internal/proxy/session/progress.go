@@ -4,6 +4,7 @@ package session
 // is ambiguous, it errs toward a busy session.
 type progress struct {
 	unanswered      int  // requests that will get a ReadyForQuery
+	answered        int  // ReadyForQuery messages since the login
 	isInBatch       bool // Messages of the extended protocol have not been followed by a Sync.
 	isInTransaction bool
 	statements      int // Query, FunctionCall and Execute messages since the session was idle
@@ -22,6 +23,17 @@ type progress struct {
 }
 
 func (p *progress) isIdle() bool { return p.unanswered == 0 && !p.isInBatch && !p.isInTransaction }
+
+// awaitsAnswer reports whether the backend may be working on a request.
+func (p *progress) awaitsAnswer() bool { return p.unanswered > 0 || p.isInBatch }
+
+// lastRequest returns the value that answered will have when the backend has finished all requests so far.
+func (p *progress) lastRequest() int {
+	if p.isInBatch {
+		return p.answered + p.unanswered + 1
+	}
+	return p.answered + p.unanswered
+}
 
 // isOnlyStatement reports whether a response belongs to the only statement that the client has sent since the session
 // was idle.
@@ -63,13 +75,14 @@ func (p *progress) onClientMessage(messageType byte) {
 			p.unanswered, p.isInBatch = max(0, p.unanswered-p.syncsAfterExecute), true
 		}
 		p.isCopyingIn = false
-	case 'd', 'H': // CopyData, Flush
+	case 'd', 'H', 'p': // CopyData, Flush, a step of the authentication
 	default:
 		p.isInBatch = true
 	}
 }
 
 func (p *progress) onReadyForQuery(status byte) {
+	p.answered++
 	p.unanswered = max(0, p.unanswered-1)
 	p.isInTransaction = status != 'I'
 	p.isCopyingIn = false

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
 
 	"matriarch/internal/proxy/wire"
 	"matriarch/internal/util/poll"
@@ -31,12 +32,14 @@ const (
 	stateLockNotAvailable = "55P03"
 )
 
-// Server is a connection to PostgreSQL that has just sent AuthenticationOk.
+// Server is a connection to PostgreSQL that has just sent an authentication request, usually AuthenticationOk.
 type Server struct {
 	net.Conn
 	Address string
 	// Lifetime ends when the server loses its role, or the proxy stops.
-	Lifetime context.Context
+	Lifetime   context.Context
+	Agent      Agent
+	HasWorkers bool // Citus may commit on other groups too.
 }
 
 // Route connects a session to the primaries of one group.
@@ -64,12 +67,17 @@ type Session struct {
 	isAwaitingHeader   bool
 	mustOmitFinalError bool // The client has received a fatal error, or half of a message.
 	stopWatching       func() bool
+	commits            commitWatch
+	isBufferChecked    bool      // All that has been read from the server is older than a confirmation.
+	defaultsReadAt     time.Time // when the agent was last asked AskWarnings
 
 	clientIsWaiting   poll.Signal
 	isHeld            atomic.Bool // mirrors hold != nil, so that tryPark need not lock for each message
 	isWritingToClient atomic.Bool
+	isWithholding     atomic.Bool // A success waits for its confirmation.
+	mayHideWarnings   atomic.Bool
 	saved             atomic.Pointer[state] // from the last probe; nil once the client has sent another message
-	spareLogin        sync.Mutex            // held during OpenSpare, which uses the credentials of the Route
+	spareLogin        sync.Mutex            // held during a login that runs beside the session
 
 	mu                                  sync.Mutex
 	changed                             *sync.Cond
@@ -82,7 +90,13 @@ type Session struct {
 	isSending                           bool      // Part of what the client has sent may not have reached the server.
 	hasDelayedMessage                   bool      // A message of the client waits.
 	hasWaitingCancel                    bool      // A cancel request waits until that message is sent.
-	cancels                             int       // cancel requests that are on their way
+	requestedAt                         time.Time // when the backend was last given work after it had none
+	isCancelling                        bool      // Cancel is handling a request.
+	cancelUpTo                          int       // the lastRequest that the client wants to cancel
+	cancelledUpTo                       int       // the lastRequest that a forwarded cancel request may have reached
+	hasPendingCancel                    bool      // The server may still process a cancel request at any time.
+	unknownOutcome                      string    // the detail of the error with which the session ends
+	interrupt                           func()    // ends the context of Run
 	hold                                *Hold     // nil after an obstacle or a release
 	assignedHold                        *Hold     // the argument of SetHold
 	parkedBy                            *Hold
@@ -122,6 +136,7 @@ func (w clientWriter) Write(p []byte) (int, error) {
 func (s *Session) Run(ctx context.Context, first Server, route Route) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	s.update(func() { s.interrupt = cancel })
 	s.toClient = bufio.NewWriterSize(clientWriter{s}, bufferSize)
 	s.toServer = bufio.NewWriterSize(nil, bufferSize)
 	s.useServer(first)
@@ -197,6 +212,7 @@ func (s *Session) readServer(p []byte) (int, error) {
 	if err := s.toClient.Flush(); err != nil {
 		return 0, err
 	}
+	s.isBufferChecked = false
 	for {
 		n, err := s.server.Read(p)
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
@@ -233,7 +249,7 @@ func (s *Session) forwardResponses(ctx context.Context, route Route) error {
 		}
 		header, err := s.peekServerHeader()
 		if err == nil {
-			err = s.forwardResponse(header)
+			err = s.forwardResponse(ctx, header)
 		}
 		if err != nil && !errors.Is(err, errWoken) {
 			return err
@@ -242,15 +258,18 @@ func (s *Session) forwardResponses(ctx context.Context, route Route) error {
 }
 
 // forwardResponse forwards the server's message that begins with the given header.
-func (s *Session) forwardResponse(header []byte) error {
+func (s *Session) forwardResponse(ctx context.Context, header []byte) error {
 	messageType := header[0]
 	size, err := wire.ParseSize(header)
 	if err != nil {
 		return err
 	}
 	switch messageType {
-	case 'Z', '1', '3', 'G', 'I', 'K', 'E':
+	case 'Z', '1', '3', 'G', 'I', 'K', 'E', 'C', 'N':
 		m, err := s.fromServer.Peek(min(size, bufferSize))
+		if err == nil {
+			err = s.checkSuccess(ctx, m)
+		}
 		if err == nil {
 			err = s.recordResponse(m)
 		}
@@ -320,8 +339,12 @@ func (s *Session) recordMoveFailure(cause error) {
 func (s *Session) sendFinalError(cause error) {
 	s.mu.Lock()
 	var detail string
+	var messages []pgproto3.Message
 	switch {
 	case s.mustOmitFinalError:
+	case s.unknownOutcome != "":
+		// Without a ReadyForQuery, libpq would read on, and drivers would report the end of the connection instead.
+		messages = append(messages, newUnknownOutcomeError(s.unknownOutcome), &pgproto3.ReadyForQuery{TxStatus: 'I'})
 	case s.dismissal.isDone:
 		detail = s.dismissal.detail
 	case s.phase != Running:
@@ -334,9 +357,10 @@ func (s *Session) sendFinalError(cause error) {
 	s.mu.Unlock()
 	_ = s.client.SetWriteDeadline(time.Now().Add(finalWriteTimeout))
 	if detail != "" {
-		_ = wire.Write(s.toClient,
+		messages = append(messages,
 			wire.NewFatal(stateAdminShutdown, "terminating connection due to administrator command", detail))
 	}
+	_ = wire.Write(s.toClient, messages...)
 	_ = s.toClient.Flush()
 }
 

@@ -30,6 +30,8 @@ func (c inputConn) Read(p []byte) (int, error) { return c.input.Read(p) }
 func forwardInput(t *testing.T, isFromClient bool, input io.Reader, output io.Writer) {
 	s, writer := New(inputConn{input: input}, "", ""), bufio.NewWriter(output)
 	s.toServer, s.toClient, s.fromServer = writer, writer, bufio.NewReaderSize(input, bufferSize)
+	s.server.Lifetime = t.Context()
+	s.server.Agent = func(context.Context, Question, uint32) Answer { return IsConfirmed }
 	if isFromClient {
 		_ = s.forwardRequests()
 	} else {

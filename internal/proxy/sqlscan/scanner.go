@@ -23,11 +23,16 @@ type Parameters struct {
 	Names map[string]bool
 	// IsIncomplete means that a name is missing. It was computed for set_config, or Add could not record it.
 	IsIncomplete bool
+	// MayHideWarnings means that client_min_messages was set, other than to a level that certainly shows warnings.
+	MayHideWarnings bool
 }
+
+const messageLevel = "client_min_messages"
 
 var (
 	// superuserOnlyNames lists the built-in parameters that pg_settings hides from most roles.
 	superuserOnlyNames = map[string]bool{"dynamic_library_path": true, "extension_control_path": true}
+	showsWarnings      = regexp.MustCompile(`(?i)^(warning|notice|info|log|debug.?|default)$`)
 	validName          = regexp.MustCompile(`^[a-z_[:^ascii:]][\w$.[:^ascii:]]*$`)
 )
 
@@ -36,6 +41,8 @@ func (p *Parameters) Add(name string) {
 	isASCII := !strings.ContainsFunc(name, func(r rune) bool { return r >= utf8.RuneSelf })
 	name = strings.ToLower(name)
 	switch {
+	case name == messageLevel:
+		p.MayHideWarnings = true
 	case p.Names[name] || !strings.Contains(name, ".") && !superuserOnlyNames[name] || !validName.MatchString(name):
 		// The name is recorded already, is listed in pg_settings, or cannot be a parameter.
 	case !isASCII || len(name) > maxNameLength || len(p.Names) >= maxNames:
@@ -127,7 +134,10 @@ func (s *scanner) scanSet() {
 	if (name == "session" || name == "local") && s.isAtIdentifier() {
 		name = s.readParameterName()
 	}
-	if s.isAt("=", "to") {
+	if !s.acceptToken("=", "to") {
+		return
+	}
+	if name != messageLevel || s.isInexact || !showsWarnings.Match(s.text) {
 		s.found.Add(name)
 	}
 }

@@ -2,6 +2,7 @@
 package wire
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -32,6 +33,11 @@ func (m Message) AsError() *pgconn.PgError {
 	var response pgproto3.ErrorResponse
 	_ = response.Decode(m.Body()) // The fields of a malformed message stay empty.
 	return pgconn.ErrorResponseToPgError(&response)
+}
+
+// CommandName returns the first word of a CommandComplete's tag.
+func (m Message) CommandName() []byte {
+	return m.Body()[:max(0, bytes.IndexAny(m.Body(), " \x00"))]
 }
 
 // ParseSize returns the size of a whole message, given its header.

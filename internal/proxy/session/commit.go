@@ -1,0 +1,173 @@
+package session
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"matriarch/internal/proxy/wire"
+	"matriarch/internal/util/poll"
+)
+
+const (
+	// confirmTimeout is how long a success is withheld from a client that has given up, or without progress.
+	confirmTimeout = 5 * time.Second
+	// maxConfirmTime limits the wait for an agent, which keeps waiting while the standbys advance.
+	maxConfirmTime = time.Minute
+	// slowRequest is the duration from which a request may have waited for a standby until somebody interrupted it.
+	slowRequest = 100 * time.Millisecond
+	// The defaults of client_min_messages can change with a reload, so a slow request has them read again after
+	// maxDefaultsAge.
+	maxDefaultsAge  = 10 * time.Second
+	defaultsTimeout = time.Second
+
+	stateResolutionUnknown = "08007"
+	detailWaiting          = "The commit cannot be canceled, and is still waiting for a disk or a synchronous standby."
+	detailUnconfirmed      = "The command has completed, but could not be confirmed to survive a failover."
+	detailSecondPhase      = "Citus could not complete the commit on all nodes."
+)
+
+var errUnknownOutcome = errors.New("the outcome of the transaction is unknown")
+
+// commitWatch follows the responses since the last ReadyForQuery for signs that a success may be false.
+type commitWatch struct {
+	isInBlock        bool // A transaction block is certainly open, so the last command has committed nothing.
+	hasWritten       bool // A command other than a query may have committed, or will commit at the next Sync.
+	hasRunProcedure  bool
+	hasError         bool
+	hasAbandonedWait bool // PostgreSQL has warned that it no longer waits for a standby.
+	hasFailedPhase   bool // Citus has warned that a node has not committed.
+}
+
+// observe records a response, and reports whether a client could take it as the confirmation of a commit.
+func (w *commitWatch) observe(m wire.Message) (mayConfirmCommit bool) {
+	switch m.Type() {
+	case 'N':
+		routine := m.AsError().Routine // The text depends on lc_messages.
+		w.hasAbandonedWait = w.hasAbandonedWait || routine == "SyncRepWaitForLSN"
+		w.hasFailedPhase = w.hasFailedPhase || routine == "FinishRemoteTransactionCommit"
+	case 'E':
+		w.hasError = true
+	case 'Z': // In the extended protocol, the commit follows the CommandComplete.
+		return m[len(m)-1] == 'I' && !w.hasError
+	case 'C':
+		switch string(m.CommandName()) {
+		case "BEGIN", "START":
+			w.isInBlock = true
+		case "ROLLBACK":
+			w.isInBlock = false
+		case "COMMIT", "PREPARE":
+			w.isInBlock, w.hasWritten = false, true
+		case "CALL", "DO":
+			w.hasRunProcedure, w.hasWritten = !w.isInBlock, !w.isInBlock
+		case "SELECT", "SHOW", "SET", "RESET", "DISCARD", "DEALLOCATE":
+		default:
+			w.hasWritten = !w.isInBlock
+		}
+		return !w.isInBlock
+	}
+	return false
+}
+
+// checkSuccess returns when a response may go to the client. A success that is in doubt waits for its confirmation.
+func (s *Session) checkSuccess(ctx context.Context, m wire.Message) error {
+	if s.commits.observe(m) {
+		if detail := s.resolveDoubt(ctx); detail != "" {
+			s.update(func() { s.endWithUnknownOutcome(detail) })
+			return errUnknownOutcome
+		}
+	}
+	if m.Type() == 'Z' {
+		s.commits = commitWatch{isInBlock: m[len(m)-1] != 'I'}
+	}
+	return nil
+}
+
+// resolveDoubt returns the reason why the outcome of the last command is unknown, or else an empty string.
+func (s *Session) resolveDoubt(ctx context.Context) (detail string) {
+	s.mu.Lock()
+	wasCancelled := s.progress.answered < s.cancelledUpTo || s.hasPendingCancel
+	requestedAt, pid := s.requestedAt, s.backendPID()
+	s.mu.Unlock()
+	switch w := s.commits; {
+	case w.hasFailedPhase && !wasCancelled:
+		return detailSecondPhase
+	case s.isBufferChecked:
+	case wasCancelled || w.hasAbandonedWait:
+		ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
+		defer cancel()
+		if s.awaitConfirmation(ctx, AskCompleted, pid) != IsConfirmed {
+			return detailUnconfirmed
+		}
+	case w.hasWritten:
+		// An agent of version 0.3.0 cannot confirm anything, and must not cost these sessions during an upgrade.
+		q := s.checkHiddenWarnings(ctx, time.Since(requestedAt) > slowRequest, pid)
+		if q != "" && s.awaitConfirmation(ctx, q, pid) == NoAnswer {
+			return detailUnconfirmed
+		}
+	}
+	return ""
+}
+
+// checkHiddenWarnings returns the question that replaces a warning which client_min_messages may have suppressed, or
+// else an empty one. A statement_timeout can interrupt a commit within a procedure, any write of Citus can fail in its
+// second phase, and a slow write may have got a cancel request that did not pass this session.
+func (s *Session) checkHiddenWarnings(ctx context.Context, isSlow bool, pid uint32) Question {
+	if !s.commits.hasRunProcedure && !s.server.HasWorkers && !isSlow {
+		return ""
+	}
+	isSlowProcedure := isSlow && s.commits.hasRunProcedure
+	isOutdated := s.defaultsReadAt.IsZero() || isSlow && time.Since(s.defaultsReadAt) > maxDefaultsAge
+	var defaults Answer
+	if !s.mayHideWarnings.Load() && (isOutdated || isSlowProcedure) {
+		defaults = s.server.Agent.AskWithin(ctx, defaultsTimeout, AskWarnings, pid)
+		s.defaultsReadAt = time.Now()
+	}
+	switch {
+	case s.mayHideWarnings.Load() || defaults == HidesWarnings:
+		s.AssumeHiddenWarnings()
+		return AskCompleted
+	case isSlowProcedure && defaults == ShowsWarnings: // The procedure itself may have set client_min_messages.
+		return AskReplicated
+	}
+	return ""
+}
+
+// AssumeHiddenWarnings tells the session that its client_min_messages may suppress warnings.
+func (s *Session) AssumeHiddenWarnings() { s.mayHideWarnings.Store(true) }
+
+// awaitConfirmation repeats a question while it gets no answer, because an agent may be restarting.
+func (s *Session) awaitConfirmation(ctx context.Context, q Question, pid uint32) Answer {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.server.Lifetime, cancel)()
+	s.isWithholding.Store(true)
+	defer s.isWithholding.Store(false)
+	began := time.Now()
+	for {
+		answer := s.server.Agent.AskWithin(ctx, maxConfirmTime, q, pid)
+		if answer != NoAnswer || time.Since(began) > confirmTimeout || !poll.Sleep(ctx, poll.Interval) {
+			s.isBufferChecked = answer == IsConfirmed && (q == AskCompleted || !s.server.HasWorkers)
+			return answer
+		}
+	}
+}
+
+// endWithUnknownOutcome ends the session, and leaves its backend to finish the commit. The caller holds s.mu, and wakes
+// the session.
+func (s *Session) endWithUnknownOutcome(detail string) {
+	if !s.hasEnded {
+		s.unknownOutcome, s.hasEnded = detail, true
+		s.interrupt()
+	}
+}
+
+func newUnknownOutcomeError(detail string) *pgproto3.ErrorResponse {
+	response := wire.NewFatal(stateResolutionUnknown,
+		"terminating connection because the outcome of the transaction is unknown", detail)
+	response.Hint = "Connect again, and repeat the transaction in a way that cannot apply it twice, " +
+		"for example with a unique key."
+	return response
+}
