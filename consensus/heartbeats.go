@@ -3,6 +3,7 @@ package consensus
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -82,7 +83,7 @@ func untilRoundedDown(latest time.Time, step time.Duration) time.Duration {
 func (t *term) confirmLeadership(ctx context.Context) error {
 	for since := time.Now(); ; {
 		accepted := t.n.net.voterAccepted.wait()
-		hasMajority := t.hasMajorityAcceptedAfter(since)
+		hasMajority := t.findLastConfirmation().After(since)
 		if !t.n.leadsIn(t.number) || t.n.isLogStalled() { // The leader counts itself, so this check comes second.
 			return errNotLeading
 		}
@@ -99,19 +100,28 @@ func (t *term) confirmLeadership(ctx context.Context) error {
 	}
 }
 
-func (t *term) hasMajorityAcceptedAfter(since time.Time) bool {
-	voters, confirmed := 0, 0
+// findLastConfirmation returns the latest time such that a majority of the voters has accepted a message of this term
+// that was sent then or later. The leader counts itself. The result is zero if there is no such time.
+func (t *term) findLastConfirmation() time.Time {
+	var sentAt []time.Time
 	for _, server := range t.servers() {
 		if server.Suffrage != raft.Voter {
 			continue
 		}
-		voters++
-		last := t.n.net.messages.getLastAccepted(server.ID)
-		if server.ID == raft.ServerID(t.n.cfg.ID) || last.term == t.number && last.sentAt.After(since) {
-			confirmed++
+		switch last := t.n.net.messages.getLastAccepted(server.ID); {
+		case server.ID == raft.ServerID(t.n.cfg.ID):
+			sentAt = append(sentAt, time.Now().Add(1)) // This is after any earlier reading of the clock.
+		case last.term == t.number:
+			sentAt = append(sentAt, last.sentAt)
+		default:
+			sentAt = append(sentAt, time.Time{})
 		}
 	}
-	return confirmed > voters/2
+	if len(sentAt) == 0 {
+		return time.Time{}
+	}
+	slices.SortFunc(sentAt, time.Time.Compare)
+	return sentAt[(len(sentAt)-1)/2]
 }
 
 // busyFollowerTimeout is how long a heartbeat waits for a follower's write to its Raft log.

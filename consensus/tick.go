@@ -62,6 +62,7 @@ type term struct {
 	newlyGranted    []fsm.GroupID                  // the groups whose first keepalive is in the batch
 	lastKeepalives  map[fsm.NodeID]ReceivedKeepalive
 	leaseSeenAt     map[fsm.GroupID]time.Time // the last keepalive from the sentinel that had the group's lease
+	readLeaseEnds   map[fsm.GroupID]time.Time // the end of the last read lease that this leader has granted
 }
 
 // ReceivedKeepalive is a node's keepalive as the Raft leader received it, with its time of arrival.
@@ -70,6 +71,8 @@ type ReceivedKeepalive struct {
 	Instance string
 	Report   fsm.Report
 	Lags     map[fsm.NodeID]lease.Lag
+
+	StoppedEpoch fsm.Epoch
 }
 
 type proposal struct {
@@ -102,7 +105,7 @@ func newTerm(n *Node, rf *raft.Raft, number uint64) *term {
 		lessor: lease.NewLessor(n.cfg.Clock(), n.State()), expiring: map[fsm.GroupID]time.Time{},
 		firstKeepalives: map[fsm.GroupID]fsm.Epoch{}, batch: map[fsm.NodeID]lease.Keepalive{},
 		lsnAt: map[fsm.NodeID]time.Time{}, lastKeepalives: map[fsm.NodeID]ReceivedKeepalive{},
-		leaseSeenAt: map[fsm.GroupID]time.Time{},
+		leaseSeenAt: map[fsm.GroupID]time.Time{}, readLeaseEnds: map[fsm.GroupID]time.Time{},
 	}
 }
 
@@ -350,7 +353,9 @@ func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 	s := t.n.State()
 	t.mu.Lock()
 	sincePrevious := time.Since(t.lastKeepalives[k.Node].At)
-	t.lastKeepalives[k.Node] = ReceivedKeepalive{At: time.Now(), Instance: k.Instance, Report: k.Report, Lags: k.Lags}
+	t.lastKeepalives[k.Node] = ReceivedKeepalive{
+		At: time.Now(), Instance: k.Instance, Report: k.Report, Lags: k.Lags, StoppedEpoch: k.StoppedEpoch,
+	}
 	if l := s.Groups[k.Group].Lease; l.Holder == k.Node && l.Instance == k.Instance {
 		t.leaseSeenAt[k.Group] = time.Now()
 	}
@@ -398,6 +403,7 @@ func (t *term) answer(k lease.Keepalive, s *fsm.State, isRenewed bool) lease.Kee
 		Held: isRenewed, Lease: l, Index: s.Index, Removed: removed,
 		NextIn: schedule.UntilKeepalive(l.Holder == k.Node), RenewIn: schedule.UntilRenewal(),
 		Term: t.number, Time: time.Now(), Present: present, Silences: silences,
+		ReadLeaseTTL: t.grantReadLease(k, l),
 	}
 }
 

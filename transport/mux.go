@@ -79,6 +79,7 @@ type Mux struct {
 	// nodeHosts are the addresses from which a node has connected. Their handshakes are counted apart from those of
 	// other clients in the same IPv6 network.
 	nodeHosts map[string]bool
+	deaths    map[string]time.Time // by node ID; see FindDeath
 }
 
 // Listen opens the node's peer port at addr and begins to accept connections. The caller must close the returned Mux.
@@ -97,6 +98,7 @@ func Listen(network Network, addr string, cfg ServerConfig) (*Mux, error) {
 	}
 	m := &Mux{
 		cfg: cfg, ln: ln, kinds: map[Kind]*kindListener{}, done: make(chan struct{}), live: map[*conn]struct{}{},
+		deaths: map[string]time.Time{},
 	}
 	for _, k := range Kinds() {
 		m.kinds[k] = &kindListener{mux: m, conns: make(chan net.Conn), done: make(chan struct{})}
@@ -225,7 +227,8 @@ func (m *Mux) handshake(raw net.Conn) (*conn, Kind, error) {
 		return nil, "", err
 	}
 	a := &admission{id: m.cfg.Identity, tokens: m.cfg.Tokens}
-	budgeted := &limit.BudgetConn{Conn: raw}
+	watched := &finWatcher{Conn: raw}
+	budgeted := &limit.BudgetConn{Conn: watched}
 	budgeted.SetBudget(maxHandshakeBytes)
 	t := tls.Server(budgeted, a.tlsConfig())
 	if err := t.Handshake(); err != nil {
@@ -248,6 +251,9 @@ func (m *Mux) handshake(raw net.Conn) (*conn, Kind, error) {
 		return c, a.kind, err
 	}
 	budgeted.SetBudget(math.MaxInt64)
+	if a.kind == KindRaft || a.kind == KindRPC && c.peer.NodeID != "" {
+		watched.onFIN = func() { m.recordDeath(c.peer.NodeID) }
+	}
 	return c, a.kind, raw.SetDeadline(time.Time{})
 }
 

@@ -16,6 +16,8 @@ type Keepalive struct {
 	Report   fsm.Report  `json:"report"`
 	// Lags has a primary's view of the standbys that stream from it. It is for display, and is not replicated.
 	Lags map[fsm.NodeID]Lag `json:"lags,omitempty"`
+	// StoppedEpoch is the last epoch whose primary this node has stopped from answering queries for good.
+	StoppedEpoch fsm.Epoch `json:"stopped_epoch,omitzero"`
 }
 
 // Lag is how many bytes of the primary's WAL a standby has not flushed and not replayed, according to
@@ -39,6 +41,9 @@ type KeepaliveAnswer struct {
 	Time    time.Time     `json:"time"` // the leader's wall clock, for diagnostics only
 	// Silences has the time since the last keepalive of each group member that is not Present, if the leader knows it.
 	Silences map[fsm.NodeID]time.Duration `json:"silences,omitempty"`
+	// ReadLeaseTTL is for how long after it sent the keepalive the holder of Lease may answer queries. It is 0 for any
+	// other sender.
+	ReadLeaseTTL time.Duration `json:"read_lease_ttl,omitempty"`
 }
 
 // UntilNextKeepalive returns NextIn. If NextIn is missing or implausibly long, it returns the given keepalive interval.

@@ -15,6 +15,9 @@ type Stamp struct {
 // Add returns s with d added to both clock readings.
 func (s Stamp) Add(d time.Duration) Stamp { return Stamp{s.Raw + d, s.Boot + d} }
 
+// Until returns the time from s to o, by the clock that reaches o first.
+func (s Stamp) Until(o Stamp) time.Duration { return min(o.Raw-s.Raw, o.Boot-s.Boot) }
+
 // later returns, for each of the two clocks, the later of the readings in s and o.
 func (s Stamp) later(o Stamp) Stamp { return Stamp{max(s.Raw, o.Raw), max(s.Boot, o.Boot)} }
 
@@ -105,7 +108,7 @@ func (h *Holder) Left(epoch fsm.Epoch, now Stamp) time.Duration {
 	if !h.valid || epoch != h.epoch {
 		return 0
 	}
-	return min(h.until.Raw-now.Raw, h.until.Boot-now.Boot)
+	return now.Until(h.until)
 }
 
 // Until returns the newest lease epoch that was confirmed or restored, and its deadline. The boolean is false if there

@@ -28,6 +28,10 @@ type GroupView struct {
 	HolderSilence time.Duration
 	// HolderInstance is the sentinel in the last keepalive of the lease holder's node, if it has sent one in this term.
 	HolderInstance string
+	// HolderAgentDied means that the lease holder's agent was killed, and has sent no keepalive since.
+	HolderAgentDied bool
+	// ReadLeaseLeft is for how long the holder of a revoked lease may still answer queries.
+	ReadLeaseLeft time.Duration
 	// LeaseSilence is how long the sentinel that has the lease is known to have sent no keepalive.
 	LeaseSilence    time.Duration
 	LastReportedLSN fsm.LSN // LastReportedLSN is the last position that the last holder reported.

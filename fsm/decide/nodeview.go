@@ -30,6 +30,7 @@ type View struct {
 	LeaseConfirmed bool
 	// PledgeLeft is the remaining time of this node's failsafe promise not to become primary.
 	PledgeLeft          time.Duration
+	IsSuspended         bool // The agent has suspended the primary, because its read lease has ended.
 	Sentinel            Sentinel
 	PG                  Postgres
 	Local               Local

@@ -2,6 +2,7 @@ package decide
 
 import (
 	"cmp"
+	"time"
 
 	"matriarch/fsm"
 )
@@ -31,6 +32,8 @@ type Recruit struct {
 	// CollationMismatch is the member's condition of that name. A member that has just started answers before its
 	// report has reached the cluster state.
 	CollationMismatch fsm.Condition `json:"collation_mismatch,omitzero"`
+	// ReadLeaseLeft is for how long the former primary may still rely on a read lease from this member.
+	ReadLeaseLeft time.Duration `json:"read_lease_left,omitempty"`
 }
 
 // compareWAL returns a positive number if a has more WAL than b, a negative number if it has less, and otherwise zero.

@@ -19,7 +19,7 @@ import (
 
 // TestOnlyRuleTablesNameRuleIDs keeps code from depending on a rule's id. Such code should use the rule's class.
 func TestOnlyRuleTablesNameRuleIDs(t *testing.T) {
-	ruleID := regexp.MustCompile(`\b[CRS][0-9]{3}\b|^"[ABFW][0-9]{2}"$`)
+	ruleID := regexp.MustCompile(`\b[CRS][0-9]{3}\b|^"[ABFQW][0-9]{2}"$`)
 	exempt := regexp.MustCompile(`^(\..+|test|fsm/decide|.*/\w+test)$`) // Fixtures may display ids.
 	module, files := os.DirFS("../.."), 0
 	err := fs.WalkDir(module, ".", func(path string, d fs.DirEntry, err error) error {
@@ -120,6 +120,10 @@ func rulesMarkdown() string {
 	}
 	b.WriteString("\n## What the Raft leader does for a group\n\n| id | rule | why |\n|---|---|---|\n")
 	for _, r := range ClusterRules {
+		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
+	}
+	b.WriteString("\n## Whether a primary answers queries\n\n| id | rule | why |\n|---|---|---|\n")
+	for _, r := range ReadLeaseRules {
 		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
 	}
 	b.WriteString("\n## Whether a primary uses failsafe mode\n\n| id | rule | why |\n|---|---|---|\n")

@@ -293,6 +293,7 @@ var electionRules = []ClusterRule{
 		Class: ClassNoCandidate,
 	},
 	sitePointRule,
+	awaitReadLeaseRule,
 	{
 		ID: "C400", Name: "elect a primary",
 		Why:  "enough members have answered, and the best candidate receives the lease",

@@ -126,7 +126,9 @@ func probes(dead ...bool) func(*GroupView) {
 	}
 }
 
+// closedPort simulates the death of all processes on the lease holder's host.
 func closedPort(v *GroupView) {
+	v.HolderAgentDied = true
 	for id := range v.Probes {
 		v.Probes[id] = Probe{Dead: true, Closed: true}
 	}
@@ -271,6 +273,14 @@ var clusterExamples = []struct {
 			"(n-b: could not connect to the primary's port: no answer; " +
 			"n-c: could not connect to the primary's port: no answer) Early:true}",
 	},
+	{"a firewall rejects the probes", "C135", election(held, silent(3*time.Second), probes(true, true), closedPort,
+		func(v *GroupView) { v.HolderAgentDied = false }), "ProbeHolder"},
+	{"a firewall has rejected the probes for long", "C130", election(held, silent(4*time.Second), probes(true, true),
+		closedPort, func(v *GroupView) { v.HolderAgentDied = false }), "RevokeLease"},
+	{"the former primary has a read lease", "C395", election(answersUnderLease("o-ia", rec("b", 300), rec("c", 300)),
+		func(v *GroupView) { v.ReadLeaseLeft = time.Second }), "RecruitAll"},
+	{"no agent is left to end the read lease", "C400", election(answersUnderLease("o-ia", rec("b", 300), rec("c", 300)),
+		func(v *GroupView) { v.ReadLeaseLeft, v.HolderAgentDied = time.Second, true }), "GrantLease"},
 	{"port closed", "C130", election(held, silent(ProbeAfter), probes(true, true), closedPort), "RevokeLease"},
 	{"paused for 2 s", "C135", election(held, silent(3*time.Second), probes(true, true)), "ProbeHolder"},
 	{"paused while its agent is down", "C135", election(held, silent(9*time.Second), probes(true, true),

@@ -115,16 +115,17 @@ func (f GroupFacts) knownHolderSilence() time.Duration {
 }
 
 // isSilentForTooLong reports whether the group has waited long enough for a sign of life from its primary. A host that
-// does not answer may only be paused, and gets the time in tolerated_silence. A closed port shows that the server is
-// down, so the wait is short. It is shortest if every standby agrees, and the primary is not expected to restart.
+// does not answer may only be paused, and gets the time in tolerated_silence. A closed port and a dead agent show
+// that the server is down, so the wait is short. It is shortest if every standby agrees, and the primary is not expected
+// to restart. A closed port alone may be a firewall in front of a running primary.
 func (f GroupFacts) isSilentForTooLong() bool {
 	silence := f.knownHolderSilence()
 	switch {
-	case !f.isPortClosed():
+	case !f.isPortClosed() || !f.HolderAgentDied:
 		if f.SinceReached > 0 { // PostgreSQL may have answered for a long time without its agent.
 			silence = min(silence, f.SinceReached)
 		}
-		return silence >= f.State.Cluster.Settings.ToleratedSilence()+silenceMargin
+		return silence >= ReadLeaseTTL(f.State.Cluster.Settings)
 	case f.Group.StayOnCrash || f.Group.Op.IsIrreversible() || len(f.Probes) < len(f.liveStandbys()):
 		return silence >= RevokeAfter
 	}

@@ -155,6 +155,7 @@ var startingRules = []NodeRule{
 		Then:     func(f Facts) (Action, fsm.Reason) { return nil, becausef("action in progress: %s", f.Job.Phrase()) },
 		Interval: 100 * time.Millisecond,
 	},
+	suspendedRule,
 	{
 		ID: "R122", Name: "node was removed from the cluster",
 		Why:  "a removed node stops PostgreSQL and then its agent",

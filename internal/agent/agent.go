@@ -91,6 +91,7 @@ type Agent struct {
 	// These parts have a goroutine of their own.
 	renewer  *leaseRenewer
 	failsafe *failsafeKeeper
+	reads    *readLeaseKeeper
 	health   *health.Checker
 	clients  *health.ClientProber
 
@@ -103,6 +104,8 @@ type Agent struct {
 	releaser    *releaser
 	overrides   *syncOverrideTracker
 	maintenance *maintenanceSwitch
+
+	readGrants readLeaseGrantor
 
 	// Only the main loop uses the remaining fields.
 	jobs      jobRunner
@@ -129,6 +132,10 @@ func New(cfg Config) *Agent {
 		env: e, pg: cfg.Shutdown, terminateWALSenders: cfg.TerminateWALSenders, repair: cfg.RepairRoles,
 		terminateConsumers: cfg.TerminateConsumers, hooks: cfg.Hooks, converter: cfg.Converter,
 	}
+	urgentReport := poll.NewSignal()
+	reads := &readLeaseKeeper{
+		env: e, peers: cfg.Peers, stop: stop.stopImmediately, urgentReport: urgentReport, wake: poll.NewSignal(),
+	}
 	checker := &health.Checker{
 		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
 		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State, CommitsMayHang: e.commitsMayHang.Load,
@@ -143,7 +150,9 @@ func New(cfg Config) *Agent {
 			return activity
 		},
 	}
-	renewer := &leaseRenewer{env: e, health: checker, stateChanged: poll.NewSignal(), urgentReport: poll.NewSignal()}
+	renewer := &leaseRenewer{
+		env: e, health: checker, reads: reads, stateChanged: poll.NewSignal(), urgentReport: urgentReport,
+	}
 	renewer.clients = health.NewClientProber(
 		cfg.ProbeAsClient, e.commitsMayHang.Load, renewer.urgentReport.Notify, cfg.Log)
 	checker.SeemsReady = func(postmaster int) bool {
@@ -154,8 +163,9 @@ func New(cfg Config) *Agent {
 	release := &releaser{env: e, pg: cfg.Shutdown, replayer: cfg.Replayer, overrides: overrides}
 	return &Agent{
 		env: e, cfg: cfg, requests: make(chan func(context.Context)),
-		renewer: renewer, health: checker, clients: renewer.clients,
-		stopper: stop, overrides: overrides, releaser: release,
+		renewer: renewer, health: checker, clients: renewer.clients, reads: reads,
+		readGrants: readLeaseGrantor{createdAt: time.Now()},
+		stopper:    stop, overrides: overrides, releaser: release,
 		failsafe:    &failsafeKeeper{env: e, peers: cfg.Peers},
 		starter:     &starter{env: e, pg: cfg.Configurator, shutdown: cfg.Shutdown},
 		rebuilder:   &rebuilder{env: e, pg: cfg.Rebuilder, peers: cfg.Peers, stopper: stop},
@@ -181,12 +191,14 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.control.presence.update(nil)
 	a.pledge.syncWithStore(a.clock, a.store)
 	a.awaitSentinel(ctx)
+	a.isSuspended.Store(a.sentinel.status().Primary && a.sentinel.IsPostmasterFrozen())
 	wg.Go(func() {
 		a.renewer.run(ctx)
 		a.renewer.renewBeforeExit(context.WithoutCancel(ctx))
 	})
 	wg.Go(func() { a.sentinel.run(ctx, a.wakeLoop) })
 	wg.Go(func() { a.failsafe.run(ctx) })
+	wg.Go(func() { a.reads.run(ctx) })
 	wg.Go(func() { a.health.Run(ctx) })
 	if a.cfg.ProbeAsClient != nil {
 		wg.Go(func() { a.clients.Run(ctx) })
@@ -249,6 +261,11 @@ func (a *Agent) Stop(ctx context.Context) error {
 // daemon that waits for an unreachable host would otherwise delay the failover until the lease expires.
 func (a *Agent) shutDown(ctx context.Context) error {
 	g := a.control.group(a.control.State())
+	if a.isSuspended.Load() {
+		if err := a.sentinel.ResumeServerForShutdown(); err != nil {
+			return err
+		}
+	}
 	if a.sentinel.status().Primary && g.Sync.Target().K > 0 && !g.IsPaused() {
 		return a.stopper.stepDown(ctx, a.observed.ConsumerPIDs, decide.RestartCheckpointLimit)
 	}
@@ -270,6 +287,7 @@ func (a *Agent) StateChanged(prev, next *fsm.State) {
 	if fsm.StateChanged(prev, next) {
 		a.wakeLoop.Notify()
 		a.renewer.stateChanged.Notify()
+		a.reads.wake.Notify()
 	}
 }
 

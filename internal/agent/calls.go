@@ -22,6 +22,13 @@ var Pledge = rpc.Declare(rpc.Call[decide.PledgeRequest, rpc.None]{
 	Name: "pledge", Purpose: "promise not to elect another primary in failsafe mode", Allowed: rpc.DatabaseNode,
 })
 
+// RenewReadLease asks a standby to let its primary answer queries for some more seconds. A primary calls it while the
+// Raft leader does not answer.
+var RenewReadLease = rpc.Declare(rpc.Call[decide.ReadLeaseRequest, rpc.None]{
+	Name: "renew_read_lease", Timeout: decide.MinReadLeaseTTL,
+	Purpose: "confirm that the caller is still the primary", Allowed: rpc.DatabaseNode,
+})
+
 // SummarizeWAL asks a member which WAL it has.
 var SummarizeWAL = rpc.Declare(rpc.Call[rpc.None, decide.WALSummary]{
 	Name: "summarize_wal", Timeout: 3 * time.Second, Purpose: "describe the node's WAL", Allowed: rpc.DatabaseNode,

@@ -23,6 +23,8 @@ type env struct {
 	snapshot atomic.Pointer[Snapshot] // written by the main loop only
 	// commitsMayHang is set while the primary may be unable to commit. Only the main loop writes it.
 	commitsMayHang atomic.Bool
+	// isSuspended is set while the primary is suspended, because its read lease has ended.
+	isSuspended atomic.Bool
 
 	wakeLoop      poll.Signal
 	reportChanged poll.Signal // asks for an early keepalive

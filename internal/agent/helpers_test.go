@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -53,6 +55,9 @@ type fixture struct {
 	listBackends  func() []int // nil if the server has no backends
 	checkpointing bool         // the answer of WritesShutdownCheckpoint
 	present       []fsm.NodeID // the members that the leader sees
+
+	isFrozen    atomic.Bool // PostgreSQL is suspended.
+	leaderLease *fsm.Lease  // If not nil, it replaces the state's lease in the leader's answers.
 }
 
 // startState returns a state with nodes a and b in group 0. Node a is the open primary of epoch 1 on timeline 2, and
@@ -225,21 +230,29 @@ func (p fakePeers) RequestPledge(ctx context.Context, to fsm.Node, r decide.Pled
 	return answer(to, r)
 }
 
+func (p fakePeers) RequestReadLease(ctx context.Context, to fsm.Node, _ decide.ReadLeaseRequest) error {
+	return p.call(ctx, "read-lease-%s", to.ID)
+}
+
 func (c fakeControl) Keepalive(ctx context.Context, b lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	c.mu.Lock()
 	c.keepalives = append(c.keepalives, b)
 	l, isSilent, present, renewIn := c.state.Groups[0].Lease, c.leaderSilent, c.present, c.renewIn
+	l = *cmp.Or(c.leaderLease, &l)
 	c.mu.Unlock()
 	if isSilent {
 		return lease.KeepaliveAnswer{}, hang(ctx)
 	}
-	nextIn := time.Second
+	nextIn, readLeaseTTL := time.Second, time.Duration(0)
 	if l.Holder == b.Node {
 		nextIn /= 2
 	}
+	if l.Holder == b.Node && !l.Revoked {
+		readLeaseTTL = decide.ReadLeaseTTL(fsm.DefaultSettings())
+	}
 	return lease.KeepaliveAnswer{
 		Held: l.Holder == b.Node && l.Instance == b.Instance && l.Epoch == b.Epoch, Lease: l, Index: 1,
-		NextIn: nextIn, RenewIn: renewIn, Present: present,
+		NextIn: nextIn, RenewIn: renewIn, Present: present, ReadLeaseTTL: readLeaseTTL,
 	}, c.call(ctx, "keepalive")
 }
 
@@ -423,7 +436,22 @@ func (p fakePostgres) Disks(bool) []fsm.Disk {
 	return p.disks
 }
 
-func (*fakeSentinel) IsPostmasterFrozen() bool { return false }
+func (s *fakeSentinel) IsPostmasterFrozen() bool { return s.isFrozen.Load() }
+
+func (s *fakeSentinel) SuspendServer() error {
+	s.isFrozen.Store(true)
+	return s.call(context.Background(), "suspend")
+}
+
+func (s *fakeSentinel) ResumeServer() error {
+	s.isFrozen.Store(false)
+	return s.call(context.Background(), "resume")
+}
+
+func (s *fakeSentinel) ResumeServerForShutdown() error {
+	s.isFrozen.Store(false)
+	return s.call(context.Background(), "resume-for-shutdown")
+}
 
 func (p fakePostgres) EnsureRolesAndDatabases(ctx context.Context, _ Topology) error {
 	return p.call(ctx, "ensure-roles")

@@ -30,6 +30,9 @@ type Peers interface {
 	// RequestPledge asks a member to promise that it will not become primary for a limited time. It returns an error if
 	// the member refuses or does not answer.
 	RequestPledge(ctx context.Context, member fsm.Node, r decide.PledgeRequest) error
+	// RequestReadLease asks a standby to renew this primary's read lease. It returns an error if the standby refuses or
+	// does not answer in time.
+	RequestReadLease(ctx context.Context, standby fsm.Node, r decide.ReadLeaseRequest) error
 	// CompareWAL returns nil if this node's WAL ends on timeline tl, and a member has all of it. The error wraps
 	// ErrWALMismatch if that is not so, or if either node cannot read its WAL. After any other error, the call may be
 	// repeated.
@@ -182,6 +185,12 @@ type Sentinel interface {
 	Events() <-chan struct{}
 	// IsPostmasterFrozen reports whether the postmaster is stopped by a signal. It never blocks.
 	IsPostmasterFrozen() bool
+	// SuspendServer stops all processes of PostgreSQL with a signal, and ResumeServer continues them. Neither waits for
+	// the sentinel or a disk.
+	SuspendServer() error
+	ResumeServer() error
+	// ResumeServerForShutdown continues a suspended server with a fast shutdown, so that it answers no further query.
+	ResumeServerForShutdown() error
 	// RememberedDeadline returns the epoch and the lease deadline that the sentinel last received, possibly from an
 	// earlier agent process. The boolean is false if the sentinel has no deadline.
 	RememberedDeadline() (fsm.Epoch, lease.Stamp, bool)

@@ -21,6 +21,7 @@ type leaseRenewer struct {
 	*env
 	health       *health.Checker
 	clients      *health.ClientProber
+	reads        *readLeaseKeeper
 	stateChanged poll.Signal // signals a state change, which may have granted a lease to this node
 	urgentReport poll.Signal // asks for an immediate keepalive, because clients are waiting for its report
 	isRemoved    atomic.Bool // The node was removed from the cluster.
@@ -94,6 +95,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 		k.Lags = measureLags(snap.View.PG.Senders)
 	}
 	k.Report.Clients = r.clients.Result()
+	k.StoppedEpoch = r.reads.getStoppedEpoch()
 	// A lease that no sentinel could enforce must expire, so it is not renewed while the sentinel is silent.
 	l, status := s.Groups[n.Group].Lease, r.sentinel.status()
 	mayRenew := l.Holder == r.self && l.Instance == instance && status.Connected &&
@@ -118,6 +120,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 		r.wakeLoop.Notify()
 	}
 	r.firstIndex.CompareAndSwap(0, answer.Index)
+	r.reads.onKeepaliveAnswer(sent, answer)
 	r.control.presence.update(answer.Present)
 	r.control.presence.recordSilences(answer.Silences)
 	if answer.Held {

@@ -72,12 +72,15 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 		LastFailure: a.jobs.lastError, Removed: a.renewer.isRemoved.Load(),
 		ReconnectGeneration: a.reconnect.update(s, time.Now()), Revision: a.control.revision.update(s, a.self),
 		Superseded: a.cfg.IsSuperseded != nil && a.cfg.IsSuperseded(), Backoff: max(time.Until(a.jobs.retryAt), 0),
+		IsSuspended: a.isSuspended.Load(),
 	}
 	var err error
 	v.Local, err = a.store.Local()
 	if err != nil {
 		a.log.Error("could not read this node's local state, will try again", "error", err)
 		v.Backoff, v.LastFailure = max(v.Backoff, idleInterval), err.Error()
+	} else {
+		a.readGrants.load(v.Local.Promise)
 	}
 	if a.jobs.current != nil {
 		v.Job = a.jobs.current.name
@@ -86,6 +89,9 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	case v.Sentinel.Postmaster == 0 && !v.Local.Unmanaged:
 		a.observed = Observation{SetAsidePaths: old.SetAsidePaths}
 		a.observed.Conditions.Add(old.Conditions.Find(fsm.AsideLimitReached))
+	case v.IsSuspended:
+		a.observed.PG = decide.Postgres{UnreachableReason: "it is suspended, because " + decide.SuspensionCause}
+		a.observed.HasStarted = true
 	case v.Job == "":
 		a.observeServer(ctx, s, v.Sentinel.Primary || g.Lease.Holder == a.self)
 	case v.Job == fsm.StateConfirmingSync && time.Since(old.At) >= minConfirmWait/2:

@@ -15,6 +15,10 @@ import (
 // Recruit handles the Raft leader's request to take part in the election of a primary. The node promises to follow no
 // primary of an epoch below e, and reports where its WAL ends.
 func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error) {
+	a.readGrants.beginElection(e)
+	if a.sentinel.status().Primary { // The answer shows that the lease is revoked, even if the Raft log's disk hangs.
+		a.renewer.urgentReport.Notify()
+	}
 	var recruit decide.Recruit // The job writes it before it sends the result.
 	result := make(chan error, 1)
 	if err := a.runInLoop(ctx, "taking part in an election", func(loopCtx context.Context) {
@@ -40,6 +44,7 @@ func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error
 	}
 	select {
 	case err := <-result:
+		recruit.ReadLeaseLeft = a.readGrants.timeLeft(a.control.State().Cluster.Settings)
 		return recruit, err
 	case <-ctx.Done():
 		return decide.Recruit{}, wrapError("taking part in an election", ctx.Err())

@@ -25,6 +25,7 @@ func TestRecruitCancelsRoutineJob(t *testing.T) {
 		require.NoError(b.t, err)
 		if want := (decide.Recruit{
 			Node: "b", Instance: "i", Promise: epochN(2), Timeline: 2, Lineage: epochN(1), LSN: 100,
+			ReadLeaseLeft: decide.ReadLeaseTTL(fsm.DefaultSettings()) - time.Second,
 		}); r != want {
 			b.t.Errorf("answered %+v, want %+v", r, want)
 		}

@@ -78,7 +78,7 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 func clientTarget(v decide.View, g fsm.Group, r fsm.Report) health.ClientTarget {
 	isOpening := v.PG.InRecovery || v.Conf.Phase == decide.Members // pg_hba.conf does not admit the probe yet.
 	isRunningPrimary := v.Sentinel.Primary && v.Sentinel.Epoch == g.Epoch && !isOpening || r.InMaintenance
-	if g.Lease.Holder != v.Self || !g.IsOpen() || !isRunningPrimary {
+	if g.Lease.Holder != v.Self || !g.IsOpen() || !isRunningPrimary || v.IsSuspended {
 		return health.ClientTarget{}
 	}
 	databases := v.State.Cluster.Settings.Databases

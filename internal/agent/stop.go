@@ -53,11 +53,11 @@ func (s *stopper) stop(ctx context.Context, immediate bool) error {
 	return s.sentinel.finishCommand(ctx, "could not stop PostgreSQL", s.sentinel.Stop(ctx, immediate))
 }
 
-// statusUnlessStopping returns the sentinel's status for the health check. While the agent stops PostgreSQL, the status
-// shows no postmaster, because a server that refuses sessions during its shutdown is not unhealthy.
+// statusUnlessStopping returns the sentinel's status for the health check. While the agent stops or suspends
+// PostgreSQL, the status shows no postmaster, because a server that refuses sessions for that reason is not unhealthy.
 func (s *stopper) statusUnlessStopping() decide.Sentinel {
 	status := s.sentinel.status()
-	if s.stopsInProgress.Load() > 0 && !status.ChildrenRemain {
+	if (s.stopsInProgress.Load() > 0 || s.isSuspended.Load()) && !status.ChildrenRemain {
 		status.Postmaster = 0
 	}
 	return status

@@ -13,6 +13,7 @@ type election struct {
 	previousEpoch fsm.Epoch // previousEpoch is the group's epoch when the election began.
 	began         time.Time
 	quorumSince   time.Time
+	readLeaseEnd  time.Time // readLeaseEnd is the end of the last read lease that an answering member has granted.
 	recruits      map[fsm.NodeID]decide.Recruit
 	refusals      map[fsm.NodeID]string
 	inFlight      map[fsm.NodeID]bool
@@ -89,6 +90,10 @@ func (t *term) onRecruitAnswer(g fsm.Group, n fsm.Node, recruit decide.Recruit, 
 	}
 	delete(e.refusals, n.ID)
 	e.retryAt[n.ID] = time.Now().Add(ineligibleRetryDelay)
+	if end := time.Now().Add(recruit.ReadLeaseLeft); end.After(e.readLeaseEnd) {
+		e.readLeaseEnd = end
+	}
+	recruit.ReadLeaseLeft = 0 // The remaining time alone does not make an answer new.
 	if e.recruits[n.ID] == recruit {
 		return
 	}

@@ -29,6 +29,10 @@ func (b *fakeCluster) State() *fsm.State { return b.state }
 
 func (*fakeCluster) HolderInstance(fsm.Group) string { return "" }
 
+func (*fakeCluster) HasAgentDied(fsm.NodeID) bool { return false }
+
+func (*fakeCluster) ReadLeaseLeft(fsm.Group) (time.Duration, bool) { return 0, false }
+
 func (*fakeCluster) LeaseSilence(fsm.GroupID) time.Duration { return 0 }
 
 func (*fakeCluster) FormerLeaderContact() time.Time { return time.Time{} }

@@ -29,6 +29,11 @@ type Leadership interface {
 	HolderInstance(g fsm.Group) string
 	// LeaseSilence returns for how long in this term the sentinel that has a group's lease has sent no keepalive.
 	LeaseSilence(g fsm.GroupID) time.Duration
+	// HasAgentDied reports whether a node's agent was killed a moment ago, and has sent no keepalive since.
+	HasAgentDied(n fsm.NodeID) bool
+	// ReadLeaseLeft returns for how long a group's lease holder may still rely on a read lease from a Raft leader. The
+	// boolean is true if the holder has reported that its server will answer no more queries.
+	ReadLeaseLeft(g fsm.Group) (left time.Duration, isGivenUp bool)
 	// FormerLeaderContact returns when this node last followed or led before this term, or last granted a vote.
 	FormerLeaderContact() time.Time
 }
@@ -346,6 +351,7 @@ func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupVie
 		LastReportedLSN: s.Nodes[g.LastHolder].Report.Replay, SinceColdStart: timeSince(g.ColdStartAt),
 		SinceFailover: timeSince(g.FailoverAt), SinceUnhealthy: map[fsm.NodeID]time.Duration{},
 		HolderInstance: t.leadership.HolderInstance(g), LeaseSilence: t.leadership.LeaseSilence(g.ID),
+		HolderAgentDied: t.leadership.HasAgentDied(g.Lease.Holder),
 	}
 	for _, n := range s.Members(g.ID) {
 		if at := n.Report.UnhealthyAt; !at.IsZero() {
@@ -368,6 +374,9 @@ func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupVie
 			h.Node == g.LastHolder && time.Since(h.At) < decide.CrashRestartWindow {
 			v.RecentLeaseEnds++
 		}
+	}
+	if left, isGivenUp := t.leadership.ReadLeaseLeft(g); !isGivenUp {
+		v.ReadLeaseLeft = max(left, time.Until(e.readLeaseEnd))
 	}
 	v.RecruitingFor, v.Refusals = max(time.Since(e.began), 1), e.refusals
 	for _, n := range s.Members(g.ID) {

@@ -21,6 +21,10 @@ type silentPrimaries struct {
 
 func (*silentPrimaries) HolderInstance(fsm.Group) string { return "" }
 
+func (*silentPrimaries) HasAgentDied(fsm.NodeID) bool { return false }
+
+func (*silentPrimaries) ReadLeaseLeft(fsm.Group) (time.Duration, bool) { return 0, false }
+
 func (*silentPrimaries) LeaseSilence(fsm.GroupID) time.Duration { return 0 }
 
 func (*silentPrimaries) FormerLeaderContact() time.Time { return time.Time{} }

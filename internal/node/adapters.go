@@ -81,6 +81,12 @@ func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRe
 	return err
 }
 
+// RequestReadLease asks a standby to renew this primary's read lease.
+func (p peers) RequestReadLease(ctx context.Context, to fsm.Node, r decide.ReadLeaseRequest) error {
+	_, err := agent.RenewReadLease.Send(ctx, p, to, r)
+	return err
+}
+
 // answerPledge handles a primary's request that this node promise not to become primary for a limited time. In failsafe
 // mode, such promises let the primary keep accepting writes without a Raft majority. The request is refused unless it
 // comes from the primary that it names.

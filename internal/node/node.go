@@ -254,6 +254,7 @@ func (n *node) wireServices() {
 	leader.Recruit.Handle(e.Router, n.answerRecruit)
 	switchover.WaitOpen.Handle(e.Router, rpc.NoAnswer(n.agent.WaitOpen))
 	agent.Pledge.HandleFrom(e.Router, n.answerPledge)
+	agent.RenewReadLease.Handle(e.Router, rpc.NoAnswer(n.agent.GrantReadLease))
 	admission.DigestWAL.Handle(e.Router, n.pg.WAL.DigestUpTo)
 	agent.SummarizeWAL.Handle(e.Router, rpc.NoRequest(n.postgres.Observer.SummarizeWAL))
 }

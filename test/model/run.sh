@@ -39,22 +39,25 @@ check_mutation() {
   echo "$1 loses a commit, as expected: see $OUT/$1/trace"
 }
 
+# check_lease NAME HARM MUTATION... checks that NAME.pml has no error, and that each mutation causes the HARM.
 check_lease() {
-  search lease -O1
-  grep -q 'errors: 0$' "$OUT/lease/result" || die "Spin found an error: see $OUT/lease"
-  ! grep -q 'Search not completed' "$OUT/lease/result" || die "the search is incomplete: see $OUT/lease/result"
-  echo "no lease outlives its expiry in $(awk '/states, stored/ {print $1}' "$OUT/lease/result") states"
-  for mutation in NO_FULL_TTL NO_EXPIRY_CHECK NO_FRESH_MESSAGE NO_TERM_CHECK; do
-    search $mutation -O0 -D$mutation
+  MODEL=test/model/$1.pml
+  search "$1" -O1
+  grep -q 'errors: 0$' "$OUT/$1/result" || die "Spin found an error: see $OUT/$1"
+  ! grep -q 'Search not completed' "$OUT/$1/result" || die "the search is incomplete: see $OUT/$1/result"
+  echo "nothing lets $2 in $(awk '/states, stored/ {print $1}' "$OUT/$1/result") states"
+  for mutation in "${@:3}"; do
+    search "$mutation" -O0 "-D$mutation"
     grep -q 'assertion violated' "$OUT/$mutation/result" || die "$mutation does no harm: see $OUT/$mutation/result"
-    echo "$mutation lets a lease outlive its expiry, as expected: see $OUT/$mutation/trace"
+    echo "$mutation lets $2, as expected: see $OUT/$mutation/trace"
   done
 }
 
 [[ $ELECTIONS == [2-4] ]] || die "invalid value '$ELECTIONS' for ELECTIONS: use 2, 3 or 4"
 rm -rf "$OUT"
-MODEL=test/model/lease.pml
-check_lease
+check_lease lease "a lease outlive its expiry" NO_FULL_TTL NO_EXPIRY_CHECK NO_FRESH_MESSAGE NO_TERM_CHECK
+check_lease readlease "a replaced primary answer" NO_INHERITED_WAIT NO_CONFIRMATION NO_SHORT_OWN_LEASE \
+  NO_STANDBY_WAIT NO_STANDBY_REFUSAL NO_RESTART_WAIT NO_FINAL_STOP
 MODEL=test/model/failover.pml
 check_protocol
 for mutation in NO_PROMISE NO_BARRIER NO_OLDER_SETS NO_HOLDER_PROMISE NO_REVOKED_CHECK NO_COPY_CHECK; do

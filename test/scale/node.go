@@ -171,6 +171,10 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 	}
 	transport.Register(rpc, "recruit", onRecruit)
 	transport.Register(rpc, agent.Pledge.Name, onPledge)
+	transport.Register(rpc, agent.RenewReadLease.Name,
+		func(ctx context.Context, _ transport.Peer, r decide.ReadLeaseRequest) (struct{}, error) {
+			return struct{}{}, n.agent.GrantReadLease(ctx, r)
+		})
 	transport.Register(rpc, "probe", onProbe)
 	ctx, stop := context.WithCancel(h.ctx)
 	n.stop = stop
@@ -275,6 +279,10 @@ func isGroupReady(s *fsm.State, id fsm.GroupID) bool {
 type peers struct{ client *transport.Client }
 
 func (peers) CompareWAL(context.Context, fsm.Node, fsm.Timeline) error { return agent.ErrWALMismatch }
+
+func (p peers) RequestReadLease(ctx context.Context, to fsm.Node, r decide.ReadLeaseRequest) error {
+	return p.client.Call(ctx, to.Peer, string(to.ID), agent.RenewReadLease.Name, r, &struct{}{})
+}
 
 func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	return p.client.Call(ctx, to.Peer, string(to.ID), agent.Pledge.Name, r, &struct{}{})

@@ -322,4 +322,7 @@ func (c sentinel) SetDeadline(context.Context, fsm.Epoch, lease.Stamp) error   {
 func (c sentinel) Events() <-chan struct{}                                     { return c.s.events }
 func (c sentinel) KillAndReplace(ctx context.Context) error                    { return c.Stop(ctx, true) }
 
-func (sentinel) IsPostmasterFrozen() bool { return false }
+func (sentinel) IsPostmasterFrozen() bool       { return false }
+func (sentinel) SuspendServer() error           { return nil }
+func (sentinel) ResumeServer() error            { return nil }
+func (sentinel) ResumeServerForShutdown() error { return nil }

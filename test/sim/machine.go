@@ -109,8 +109,9 @@ func (m *machine) clock() lease.Stamp {
 
 // gate blocks the goroutines of a process at their next step while it is shut, as SIGSTOP would.
 type gate struct {
-	mu     sync.Mutex
-	closed chan struct{}
+	mu       sync.Mutex
+	closed   chan struct{}
+	openedAt time.Time // when the gate was last opened after it had been shut
 }
 
 func (g *gate) pass() {
@@ -144,13 +145,14 @@ func (g *gate) open() {
 	defer g.mu.Unlock()
 	if g.closed != nil {
 		close(g.closed)
-		g.closed = nil
+		g.closed, g.openedAt = nil, time.Now()
 	}
 }
 
 // process is one run of the agent with its Raft peer.
 type process struct {
 	m          *machine
+	startedAt  time.Time
 	gate       gate
 	applyGate  gate // delays the application of log entries
 	diskGate   gate // delays writes to the Raft log
@@ -173,7 +175,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	if m.stopAt != 0 { // A node shows a half-replayed log only if a power failure has lost its applied index.
 		_ = os.Remove(m.watermarkFile())
 	}
-	p := &process{m: m, done: make(chan struct{}), stopAt: m.stopAt}
+	p := &process{m: m, startedAt: time.Now(), done: make(chan struct{}), stopAt: m.stopAt}
 	m.stopAt = 0
 	log := slog.New(traceHandler{w: w, node: m.name})
 	network := w.net.Host(m.host)
@@ -244,6 +246,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	}
 	transport.Register(rpc, "recruit", onRecruit)
 	transport.Register(rpc, agent.Pledge.Name, onPledge)
+	transport.Register(rpc, agent.RenewReadLease.Name, p.onReadLeaseRequest)
 	transport.Register(rpc, "probe", onProbe)
 	p.run(mux, rpc, p.agent.Run)
 	return nil
@@ -278,6 +281,7 @@ func (p *process) run(mux *transport.Mux, rpc *transport.RPCServer, loop func(co
 // kill terminates the agent's process like kill -9. Its network connections are cut first.
 func (p *process) kill() {
 	p.m.w.logf("%s: agent killed", p.m.name)
+	p.m.w.net.CloseAll(p.m.host)
 	p.m.w.net.Kill(p.m.host)
 	voters := p.countVoters()
 	p.cancel()

@@ -226,6 +226,22 @@ var mutations = []mutation{
 		schedule:  (*scenario).bootCopyOfPrimary,
 		seeds:     8,
 	},
+	{
+		rule:      ruleSuspension,
+		removal:   "a primary answers queries after its read lease has ended",
+		sizes:     []int{3},
+		configure: eagerReaders,
+		schedule:  (*scenario).cutPrimaryOffFromNodes,
+		seeds:     8,
+	},
+	{
+		rule:      ruleReadLeaseWait,
+		removal:   "the next primary is elected while the former one has a read lease",
+		sizes:     []int{3},
+		configure: eagerReaders,
+		schedule:  (*scenario).revokeAndCutOffPrimary,
+		seeds:     8,
+	},
 }
 
 // slowFencing makes fencing as slow as is permitted, and promotion immediate.

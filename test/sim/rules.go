@@ -46,6 +46,8 @@ const (
 	ruleFlushed        rule = "highest reported flush position"
 	ruleUnknownWAL     rule = "unknown WAL at the end of maintenance"
 	ruleHostCopy       rule = "boot of the holder's answer"
+	ruleSuspension     rule = "suspension without a read lease"
+	ruleReadLeaseWait  rule = "wait for the read lease"
 )
 
 // isRemoved reports whether this world runs without the rule. The result never changes during a simulation.

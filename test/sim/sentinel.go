@@ -251,7 +251,9 @@ func (c sentinelClient) Stop(ctx context.Context, immediate bool) error {
 			p = nil
 			return nil
 		}
-		if immediate && !p.dead {
+		if immediate && p.suspendedByAgent {
+			p.kill("killed while it was suspended")
+		} else if immediate && !p.dead {
 			c.m.w.background.Go(func() { p.quit("immediate shutdown") })
 			c.m.w.background.Go(func() { s.killIfStillRunning(p, immediateStopLimit) })
 		} else {
@@ -412,5 +414,5 @@ func (c sentinelClient) IsPostmasterFrozen() bool {
 	c.m.w.mu.Lock()
 	defer c.m.w.mu.Unlock()
 	p := c.m.server.proc
-	return p != nil && !p.dead && p.suspended
+	return p != nil && !p.dead && (p.suspended || p.suspendedByAgent)
 }

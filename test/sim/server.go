@@ -41,26 +41,27 @@ type server struct {
 
 // proc is one run of the server.
 type proc struct {
-	w               *World
-	m               *machine
-	s               *server
-	ctx             context.Context
-	cancel          context.CancelFunc
-	cond            *sync.Cond // signals any change to this run; uses World.mu
-	parent          *sentinel
-	pid             int
-	dead            bool            // The run has ended, although processes may remain blocked on a hung disk.
-	gone            chan struct{}   // closed when the last process has exited
-	exitReason      string          // why the run ended
-	blockedOnDisk   bool            // A process is in uninterruptible sleep on a hung disk.
-	slowFlushes     int             // the number of flushes that wait for a slow disk
-	pendingWrites   []*pendingWrite // the writes of such processes
-	suspended       bool            // All processes have received SIGSTOP.
-	maxReserved     fsm.Timeline    // A promotion chooses a higher number.
-	ready           bool            // answers connections
-	primary         bool
-	epoch           fsm.Epoch // the epoch of the promotion
-	startedManually bool      // An operator started the server.
+	w                *World
+	m                *machine
+	s                *server
+	ctx              context.Context
+	cancel           context.CancelFunc
+	cond             *sync.Cond // signals any change to this run; uses World.mu
+	parent           *sentinel
+	pid              int
+	dead             bool            // The run has ended, although processes may remain blocked on a hung disk.
+	gone             chan struct{}   // closed when the last process has exited
+	exitReason       string          // why the run ended
+	blockedOnDisk    bool            // A process is in uninterruptible sleep on a hung disk.
+	slowFlushes      int             // the number of flushes that wait for a slow disk
+	pendingWrites    []*pendingWrite // the writes of such processes
+	suspended        bool            // All processes have received SIGSTOP.
+	suspendedByAgent bool            // The agent has sent SIGSTOP, because the read lease has ended.
+	maxReserved      fsm.Timeline    // A promotion chooses a higher number.
+	ready            bool            // answers connections
+	primary          bool
+	epoch            fsm.Epoch // the epoch of the promotion
+	startedManually  bool      // An operator started the server.
 
 	stopping    bool            // A fast shutdown has started.
 	sessions    context.Context // the context of all sessions except streaming walsenders
@@ -142,7 +143,7 @@ func (p *proc) reap() {
 // await waits until ok is true and the server's processes can run. It returns an error if the run ends or ctx is
 // canceled first. The mutex is held.
 func (p *proc) await(ctx context.Context, ok func() bool) error {
-	return p.awaitInKernel(ctx, func() bool { return !p.suspended && ok() })
+	return p.awaitInKernel(ctx, func() bool { return !p.suspended && !p.suspendedByAgent && ok() })
 }
 
 // awaitInKernel is await for something that also happens to suspended processes, such as SIGKILL. The mutex is held.
@@ -279,6 +280,8 @@ func (p *proc) serve(c net.Conn) {
 	switch {
 	case stopping:
 		_ = p.w.send(c, refusal{errStopping.Error()})
+	case h.kind == "probe" && p.w.answersProbes:
+		_ = p.w.send(c, result{})
 	case phase == decide.Closed || phase == "" || (h.kind == "client" && phase != decide.Open):
 		_ = p.w.send(c, refusal{"no pg_hba.conf entry"})
 	case h.kind == "replication" || h.kind == "cascade":
@@ -362,8 +365,8 @@ func (p *proc) session(c net.Conn) {
 	}
 }
 
-// readVisible adds the visible values to res. Without early failover or stopped clocks, reads on an open primary are
-// linearizable, so it checks that every acknowledged value is visible.
+// readVisible adds the visible values to res. Without stopped clocks, reads on an open primary are linearizable, so it
+// checks that every acknowledged value is visible. With early failover, that needs an agent that runs.
 func (p *proc) readVisible(res *result) {
 	g := p.w.group(p.m.group)
 	have := 0
@@ -378,7 +381,8 @@ func (p *proc) readVisible(res *result) {
 			}
 		}
 	}
-	if have != len(g.acked) && !p.w.clocksMayStop && !p.w.earlyFailover && !g.mayLoseWrites {
+	isLinearizable := !p.w.clocksMayStop && (!p.w.earlyFailover || p.m.enforcesReadLease())
+	if have != len(g.acked) && isLinearizable && !g.mayLoseWrites {
 		p.w.violate("group %d: a reader on %s (epoch %s) sees %d of %d acknowledged values",
 			p.m.group, p.m.name, p.epoch, have, len(g.acked))
 	}

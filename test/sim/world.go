@@ -29,6 +29,9 @@ type World struct {
 	mu sync.Mutex
 	// Failover may precede lease expiry, so an isolated primary may accept unacknowledged writes and serve stale reads.
 	earlyFailover bool
+	// answersProbes makes an open server answer the probes of its port. Without it, a silent agent causes an early
+	// failover of a running primary, which is the harder case for safety.
+	answersProbes bool
 	removedRule   rule // the safety rule that a mutation test removes
 	// Data disks hang often.
 	frequentDiskHangs bool
@@ -76,6 +79,7 @@ type origin struct {
 
 // groupRecord is the checker's record of what really happened in a group.
 type groupRecord struct {
+	suspensions   int // how often an agent has suspended the primary
 	id            fsm.GroupID
 	writers       map[*proc]bool    // servers that accept writes
 	acked         map[uint64]origin // values whose commit was acknowledged, and where

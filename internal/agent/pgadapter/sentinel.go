@@ -155,6 +155,17 @@ func (s *Sentinel) Status() fence.Status {
 // IsPostmasterFrozen reports whether the postmaster is stopped by a signal such as SIGSTOP. It never blocks.
 func (s *Sentinel) IsPostmasterFrozen() bool { return isFrozen(s.Status().Postmaster) }
 
+// SuspendServer stops all processes of PostgreSQL with a signal.
+func (s *Sentinel) SuspendServer() error { return s.pg.Host.Suspend(s.Status().Postmaster) }
+
+// ResumeServer continues the processes that SuspendServer has stopped.
+func (s *Sentinel) ResumeServer() error { return s.pg.Host.Resume(s.Status().Postmaster) }
+
+// ResumeServerForShutdown continues a suspended server with a fast shutdown.
+func (s *Sentinel) ResumeServerForShutdown() error {
+	return s.pg.Host.ResumeForShutdown(s.Status().Postmaster)
+}
+
 // Events returns a channel that receives a value when the sentinel's status has changed.
 func (s *Sentinel) Events() <-chan struct{} { return s.events }
 
@@ -306,6 +317,9 @@ func (s *Sentinel) Stop(ctx context.Context, immediate bool) error {
 	conn := s.conn()
 	immediately := fence.StopRequest{Mode: fence.Immediate, TimeoutMS: immediateStopTimeout.Milliseconds()}
 	if immediate {
+		if s.IsPostmasterFrozen() { // A suspended postmaster handles no signal.
+			immediately.TimeoutMS = 1
+		}
 		return s.requestStop(ctx, conn, immediately)
 	}
 	done := make(chan error, 1)

@@ -3,6 +3,7 @@ package transporttest
 import (
 	"context"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
 	"os"
@@ -125,6 +126,18 @@ func (n *FakeNet) Drop(a, b string) {
 		for c := range n.conns {
 			if (c.out.from == a && c.out.to == b) || (c.out.from == b && c.out.to == a) {
 				c.reset()
+			}
+		}
+	})
+}
+
+// CloseAll closes a host's connections as the kernel does for a killed process that has no unread data. Peers receive
+// the data already sent, and then EOF.
+func (n *FakeNet) CloseAll(host string) {
+	n.update(func() {
+		for c := range n.conns {
+			if c.out.from == hostOf(host) {
+				c.finish(io.EOF)
 			}
 		}
 	})

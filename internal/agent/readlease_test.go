@@ -1,0 +1,127 @@
+package agent
+
+import (
+	"context"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"matriarch/consensus/lease"
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// asSyncPrimary returns the setup of a primary whose commits wait for k of the standbys b and c.
+func asSyncPrimary(k int) func(*fixture) {
+	return func(b *fixture) {
+		b.state.Cluster.ActiveProtocol = fsm.Protocol
+		b.state.Nodes["c"] = fsm.Node{ID: "c", Name: "c", Postgres: "c:1", Peer: "c:2"}
+		set := fsm.NewSyncSet(k, "b", "c")
+		b.updateGroup(func(g *fsm.Group) { g.Sync.Sets, g.Lease.TTL = []fsm.SyncSet{set}, 20*time.Second })
+		asPrimary(b)
+		b.obs.PG.Senders = []decide.Sender{{Node: "b", Streaming: true}, {Node: "c", Streaming: true}}
+	}
+}
+
+func (b *fixture) silenceStandbys(ids ...string) {
+	b.update(func() {
+		for _, id := range ids {
+			b.hooks["read-lease-"+id] = func(context.Context) error { return errSilent }
+		}
+	})
+}
+
+func TestPrimaryIsSuspendedUntilItsReadLeaseIsRenewed(t *testing.T) {
+	withAgent(t, "a", asSyncPrimary(1), func(b *fixture) {
+		b.silenceStandbys("b", "c")
+		time.Sleep(10 * time.Second)
+		require.Zero(b.t, b.count("read-lease-b"), "the standbys were asked although the leader answers")
+		b.setLeaderSilent(true)
+		time.Sleep(2 * time.Second)
+		require.False(b.t, b.isFrozen.Load(), "a tolerated silence has suspended the primary")
+		time.Sleep(time.Second)
+		require.True(b.t, b.isFrozen.Load())
+		time.Sleep(10 * time.Second)
+		require.False(b.t, b.agent.Snapshot().Report.Open)
+		b.setLeaderSilent(false)
+		time.Sleep(2 * time.Second)
+		require.False(b.t, b.isFrozen.Load())
+		require.True(b.t, b.agent.Snapshot().Report.Open)
+		require.Zero(b.t, b.agent.Fault())
+		require.Zero(b.t, b.count("stop"))
+	})
+}
+
+func TestReadLeaseNeedsAsManyStandbysAsACommit(t *testing.T) {
+	for k, isSuspended := range map[int]bool{1: false, 2: true} {
+		withAgent(t, "a", asSyncPrimary(k), func(b *fixture) {
+			b.silenceStandbys("c")
+			b.setLeaderSilent(true)
+			time.Sleep(10 * time.Second)
+			require.Equal(b.t, isSuspended, b.count("suspend") > 0, "commits wait for %d standbys", k)
+		})
+	}
+}
+
+// TestRevokedPrimaryStopsAlthoughItsDiskHangs checks that neither the main loop nor the local state is needed.
+func TestRevokedPrimaryStopsAlthoughItsDiskHangs(t *testing.T) {
+	withAgent(t, "a", asSyncPrimary(1), func(b *fixture) {
+		disk := make(chan struct{})
+		defer close(disk)
+		b.update(func() { b.diskBlocked = disk })
+		b.update(func() { b.leaderLease = &fsm.Lease{Holder: "a", Epoch: epochN(1), Revoked: true, Early: true} })
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Millisecond)
+		defer cancel()
+		_, err := b.agent.Recruit(ctx, epochN(2))
+		require.Error(b.t, err)
+		b.assertOrder("suspend", "stop immediate=true")
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		require.True(b.t, slices.ContainsFunc(b.keepalives,
+			func(k lease.Keepalive) bool { return k.StoppedEpoch == epochN(1) }))
+	})
+}
+
+func TestNewAgentContinuesSuspendedPrimary(t *testing.T) {
+	withAgent(t, "a", func(b *fixture) {
+		asSyncPrimary(1)(b)
+		b.isFrozen.Store(true)
+		b.leaderSilent = true
+	}, func(b *fixture) {
+		time.Sleep(2 * time.Second)
+		require.True(b.t, b.isFrozen.Load(), "the server was continued without a read lease")
+		b.setLeaderSilent(false)
+		time.Sleep(2 * time.Second)
+		require.False(b.t, b.isFrozen.Load())
+	})
+}
+
+func TestElectionLearnsOfStandbysReadLease(t *testing.T) {
+	withAgent(t, "b", asStandby, func(b *fixture) {
+		ctx := context.Background()
+		request := decide.ReadLeaseRequest{Epoch: epochN(1), TTL: 3 * time.Second}
+		time.Sleep(time.Minute)
+		require.Error(b.t, b.agent.GrantReadLease(ctx, decide.ReadLeaseRequest{Epoch: epochN(1), TTL: time.Hour}))
+		require.NoError(b.t, b.agent.GrantReadLease(ctx, request))
+		time.Sleep(time.Second)
+		b.update(func() { b.updateGroup(func(g *fsm.Group) { g.Lease.Revoked, g.Lease.Early = true, true }) })
+		answer, err := b.agent.Recruit(ctx, epochN(2))
+		require.NoError(b.t, err)
+		require.Equal(b.t, 2*time.Second, answer.ReadLeaseLeft)
+		require.ErrorContains(b.t, b.agent.GrantReadLease(ctx, request), "later election")
+	})
+}
+
+func TestRestartedStandbyRemembersItsElection(t *testing.T) {
+	withAgent(t, "b", func(b *fixture) { asStandby(b); b.local.Promise = epochN(2) }, func(b *fixture) {
+		synctest.Wait()
+		err := b.agent.GrantReadLease(context.Background(), decide.ReadLeaseRequest{Epoch: epochN(1), TTL: time.Second})
+		require.ErrorContains(b.t, err, "later election")
+		settings := b.state.Cluster.Settings
+		require.Equal(b.t, decide.ReadLeaseTTL(settings), b.agent.readGrants.timeLeft(settings),
+			"the previous agent may just have granted a read lease")
+	})
+}

@@ -1,0 +1,50 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"syscall"
+)
+
+// Suspend stops a postmaster and its children with SIGSTOP. Their sessions stay open, but answer no query. A repeated
+// call also stops a child that was being forked during the first. Suspend accesses no disk.
+func (h *Host) Suspend(postmaster int) error {
+	if err := h.signalPostmaster(postmaster, syscall.SIGSTOP); err != nil {
+		return err
+	}
+	return signalChildren(postmaster, syscall.SIGSTOP)
+}
+
+// Resume continues the processes that Suspend has stopped. It accesses no disk.
+func (h *Host) Resume(postmaster int) error {
+	return errors.Join(signalChildren(postmaster, syscall.SIGCONT), h.signalPostmaster(postmaster, syscall.SIGCONT))
+}
+
+// ResumeForShutdown continues a suspended server with a fast shutdown. The backends get their signal before they
+// continue, so they do not answer the queries that have arrived meanwhile.
+func (h *Host) ResumeForShutdown(postmaster int) error {
+	if err := h.signalPostmaster(postmaster, syscall.SIGINT); err != nil {
+		return err
+	}
+	for _, pid := range h.ListBackends() {
+		_ = syscall.Kill(pid, syscall.SIGTERM) // The postmaster repeats this signal.
+	}
+	return h.Resume(postmaster)
+}
+
+func (h *Host) signalPostmaster(pid int, signal syscall.Signal) error {
+	if pid <= 0 || !h.Account.OwnsProcess(pid) {
+		return fmt.Errorf("process %d is not a running postmaster", pid)
+	}
+	return syscall.Kill(pid, signal)
+}
+
+// signalChildren sends a signal to the children of a suspended process. That process reaps no child, so no other
+// process can get one of their PIDs.
+func signalChildren(parent int, signal syscall.Signal) error {
+	children, err := ListChildren(parent)
+	for _, child := range children {
+		err = errors.Join(err, syscall.Kill(child.PID, signal))
+	}
+	return err
+}
