@@ -119,11 +119,11 @@ func (s *Session) checkHiddenWarnings(ctx context.Context, isSlow bool, pid uint
 		return ""
 	}
 	isSlowProcedure := isSlow && s.commits.hasRunProcedure
-	isOutdated := s.defaultsReadAt.IsZero() || isSlow && time.Since(s.defaultsReadAt) > maxDefaultsAge
+	isOutdated := (isSlow || !s.knowsDefaults) && time.Since(s.defaultsReadAt) > maxDefaultsAge
 	var defaults Answer
 	if !s.mayHideWarnings.Load() && (isOutdated || isSlowProcedure) {
 		defaults = s.server.Agent.AskWithin(ctx, defaultsTimeout, AskWarnings, pid)
-		s.defaultsReadAt = time.Now()
+		s.defaultsReadAt, s.knowsDefaults = time.Now(), defaults == ShowsWarnings
 	}
 	switch {
 	case s.mayHideWarnings.Load() || defaults == HidesWarnings:

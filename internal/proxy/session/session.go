@@ -70,6 +70,7 @@ type Session struct {
 	commits            commitWatch
 	isBufferChecked    bool      // All that has been read from the server is older than a confirmation.
 	defaultsReadAt     time.Time // when the agent was last asked AskWarnings
+	knowsDefaults      bool      // The agent has answered that question.
 
 	clientIsWaiting   poll.Signal
 	isHeld            atomic.Bool // mirrors hold != nil, so that tryPark need not lock for each message
