@@ -627,7 +627,10 @@ func TestApplyEffects(t *testing.T) {
 			seq(members, setGroup("mode", "on", "strict", "true", "synchronous_node_count", "2",
 				"maximum_lag_on_syncnode", "9")),
 			func(s *State) any { return s.History[0][len(s.History[0])-1].Event },
-			Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{On, 2, true, 9}},
+			Event{
+				Kind: EventReplication, Before: Replication{Mode: Quorum, SyncCount: 1},
+				After: Replication{Mode: On, SyncCount: 2, Strict: true, SyncLag: 9},
+			},
 		},
 		{
 			"unchanged replication settings are not recorded",
@@ -650,8 +653,9 @@ func TestApplyEffects(t *testing.T) {
 			seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off"}, By: ann}),
 			func(s *State) any { return s.History[0][0].Event },
 			Event{
-				Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{Off, 1, false, 0},
-				By: ann,
+				Kind: EventReplication, Before: Replication{Mode: Quorum, SyncCount: 1},
+				After: Replication{Mode: Off, SyncCount: 1},
+				By:    ann,
 			},
 		},
 		{

@@ -433,7 +433,7 @@ var (
 	DirectForPromotion = coded.Declare0(conditionCode("direct_for_promotion", "upstream-unused"),
 		"it is about to become the primary")
 	DirectForStrictGroup = coded.Declare0(conditionCode("direct_for_strict_group", "upstream-unused"),
-		"strict synchronous replication needs this standby to acknowledge commits")
+		"the primary needs this standby to acknowledge commits")
 	DirectForSlotSync = coded.Declare0(conditionCode("direct_for_slot_sync", "upstream-unused"),
 		"PostgreSQL can synchronize logical slots only from a primary")
 )
@@ -487,6 +487,11 @@ var (
 		return fmt.Sprintf("commits wait more than a second for standby %s", standby)
 	})
 )
+
+// StandbysAbsent is reported by a primary that must not commit alone, and whose synchronous standbys are all missing or
+// stand still.
+var StandbysAbsent = coded.Declare0(conditionCode("standbys_absent", "commits-wait"),
+	"no synchronous standby acknowledges commits")
 
 // Faults are the conditions that make a node unhealthy. A report has at most one of them. Metrics and the REST API
 // show these codes.

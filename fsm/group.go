@@ -30,6 +30,8 @@ type Group struct {
 	KeepUnhealthy    bool  `json:"keep_unhealthy,omitempty"`
 	Failsafe         bool  `json:"failsafe,omitempty"`
 	StayOnCrash      bool  `json:"stay_on_crash,omitempty"`
+	// StrictOff means strict=false. If neither this field nor Strict is set, strict has its default.
+	StrictOff bool `json:"strict_off,omitempty" since:"4"`
 
 	// FailoverAt is the time of the last failover, even if the same member won it again, or of the last switchover from
 	// an unhealthy primary.
@@ -93,9 +95,9 @@ type Group struct {
 // standbys are available. The result is at least 1.
 func (g Group) RequiredStandbys() int { return max(g.SyncCount, 1) }
 
-// IsStrict reports whether the group blocks commits while too few synchronous standbys are connected. A group that is
-// not strict lowers the number of required standbys instead. While InheritedSync blocks the commits, the recorded set
-// may be empty.
+// IsStrict reports whether strict=true is in force, so that the group blocks commits while too few synchronous standbys
+// are connected. Any other group lowers the number of required standbys instead, down to State.MinStandbys. While
+// InheritedSync blocks the commits, the recorded set may be empty.
 func (g Group) IsStrict() bool { return g.Strict && g.Mode != Off && g.InheritedSync == nil }
 
 // IsPaused reports whether the group is under maintenance or has automatic failover off. Patroni calls both a pause.

@@ -64,6 +64,12 @@ func (c GroupSet) apply(e transition) Result {
 	if err := c.SetValues(&g); err != nil {
 		return refuse("%v", err)
 	}
+	if active := e.Cluster.ActiveProtocol; active < strictAutoProtocol {
+		if c.Values["strict"] == StrictAuto {
+			return (&ProtocolError{"strict=auto", strictAutoProtocol, active}).Refusal()
+		}
+		g.StrictOff = false // Under this protocol, false only restores the default.
+	}
 	if c.Retired != nil && *c.Retired && c.Group == 0 {
 		return refuse("cannot retire group 0, because it is the coordinator")
 	}
@@ -175,11 +181,12 @@ type Replication struct {
 	SyncCount int   `json:"sync_count"`
 	Strict    bool  `json:"strict,omitempty"`
 	SyncLag   int64 `json:"sync_lag,omitempty"`
+	StrictOff bool  `json:"strict_off,omitempty" since:"4"`
 }
 
 // Replication returns the group's replication settings.
 func (g Group) Replication() Replication {
-	return Replication{g.Mode, g.RequiredStandbys(), g.Strict, g.SyncLag}
+	return Replication{g.Mode, g.RequiredStandbys(), g.Strict, g.SyncLag, g.StrictOff}
 }
 
 // String lists the settings by the names that operators use.
@@ -190,6 +197,9 @@ func (r Replication) String() string {
 	text := fmt.Sprintf("%s, synchronous_node_count %d", r.Mode, r.SyncCount)
 	if r.Strict {
 		text += ", strict"
+	}
+	if r.StrictOff {
+		text += ", strict=false"
 	}
 	if r.SyncLag > 0 {
 		text += fmt.Sprintf(", maximum_lag_on_syncnode %d", r.SyncLag)

@@ -43,6 +43,8 @@ type Node struct {
 	// OriginalName is the name with which a renamed node joined, and is empty for other nodes. Only the state machine
 	// sets it. Slots and application names keep this name, because a primary and its standbys must agree on them.
 	OriginalName string `json:"original_name,omitempty"`
+	// IsNoSyncForStop means that the node has the tag nosync only because it is stopping or stopped.
+	IsNoSyncForStop bool `json:"nosync_for_stop,omitempty" since:"4"`
 }
 
 // SourceAddresses returns the addresses by which pg_hba.conf identifies the node, as host:port with a meaningless port.
@@ -102,7 +104,7 @@ func (s *State) EffectiveTags(n Node) Tags {
 }
 
 // SyncCandidates lists the members of a group that may be synchronous standbys of the given primary, oldest first. It
-// includes members that are down, and cascading standbys, which stream from the primary if a strict group needs them.
+// includes members that are down, and cascading standbys, which stream from the primary if commits need them.
 func (s *State) SyncCandidates(g GroupID, primary NodeID) []NodeID {
 	return slices.DeleteFunc(s.MemberIDs(g), func(id NodeID) bool {
 		return id == primary || s.EffectiveTags(s.Nodes[id]).NoSync || s.Nodes[id].Postgres == ""

@@ -142,6 +142,12 @@ var (
 		return fmt.Sprintf("primary %s has not responded for %s, and its standbys cannot reach it (%s)", node, silence,
 			probes)
 	})
+	ReasonHolderCutOff = coded.Declare2(reasonCode("holder_cut_off"), func(
+		node arg[string], probes arg[Reason],
+	) string {
+		return fmt.Sprintf("commits on primary %s wait, and its standbys reach each other but not its PostgreSQL (%s)",
+			node, probes)
+	})
 	ReasonHolderRebooted = coded.Declare1(reasonCode("holder_rebooted"), func(node arg[string]) string {
 		return fmt.Sprintf("the host of %s has rebooted since that node became primary", node)
 	})

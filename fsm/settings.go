@@ -335,8 +335,9 @@ func GroupSettings(g *Group) SettingTable {
 				"tag; off: asynchronous, so a failover may lose commits",
 		},
 		{
-			"strict", "false", boolValue(&g.Strict),
-			"true: commits wait while too few standbys are connected",
+			"strict", StrictAuto, strictValue(g),
+			"what commits do without enough standbys; auto: they wait for at least one if the primary has two or " +
+				"more; true: they wait for synchronous_node_count; false: the primary may commit alone",
 		},
 		{
 			"synchronous_node_count", "1", intValue(&g.SyncCount, 1, MaxSyncCount),

@@ -78,7 +78,8 @@ func appendSyncSet(pairs []SyncSet, p SyncSet) []SyncSet {
 // caller must have removed duplicates from the set. In strict mode, the set has to require at least minK
 // acknowledgements.
 func checkSyncSet(e transition, g Group, p SyncSet, holder NodeID, minK int) Result {
-	waits := g.IsStrict() && p.K >= minK
+	needsStandby := e.MinStandbys(g, holder) > 0
+	waits := g.IsStrict() && p.K >= minK || !g.IsStrict() && needsStandby && p.K == 1
 	if p.K < 0 || (p.K > len(p.S) && !waits) || (p.K == 0 && len(p.S) > 0) {
 		return refuse("invalid synchronous set for %s: commits cannot wait for %d of %d standbys", e.Label(g.ID), p.K,
 			len(p.S))
@@ -89,6 +90,8 @@ func checkSyncSet(e transition, g Group, p SyncSet, holder NodeID, minK int) Res
 	case g.IsStrict() && p.K < minK:
 		return refuse("%s is in strict mode: the number of standbys that acknowledge a commit must be at least %d, "+
 			"not %d", e.Label(g.ID), minK, p.K)
+	case needsStandby && p.K == 0:
+		return refuse("%s has two or more standbys, so at least one must acknowledge a commit", e.Label(g.ID))
 	}
 	for _, id := range p.S {
 		if !e.IsMember(id, g.ID) || id == holder {

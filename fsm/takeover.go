@@ -144,6 +144,7 @@ func (p TakeoverGroup) apply(e transition) Result {
 	if err := (GroupSet{Values: p.Settings}).SetValues(&g); err != nil {
 		return refuse("%v", err)
 	}
+	g.StrictOff = false // The plans of earlier releases have strict=false for Patroni's default.
 	g.InheritedSync = p.Sync
 	return e.store(g)
 }

@@ -47,9 +47,9 @@ func SwitchoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, sinceKeepalive ma
 		return becausef("it is not streaming from %s (last reported state: %s)", s.Name(g.Lease.Holder), state)
 	case g.Mode != fsm.Off && !g.Sync.Target().Has(n.ID):
 		return becausef("it is not a synchronous standby, so it may be missing commits")
-	case g.IsStrict() && countSyncCandidates(s, g, n.ID, sinceKeepalive) < g.RequiredStandbys():
+	case countSyncCandidates(s, g, n.ID, sinceKeepalive) < s.MinStandbys(g, n.ID):
 		return becausef("commits would block afterwards: strict synchronous replication requires %s, but %d would be "+
-			"available", fsm.FormatCount(g.RequiredStandbys(), "standby"), countSyncCandidates(s, g, n.ID,
+			"available", fsm.FormatCount(s.MinStandbys(g, n.ID), "standby"), countSyncCandidates(s, g, n.ID,
 			sinceKeepalive))
 	}
 	return fsm.Reason{}

@@ -61,9 +61,9 @@ func nodeFacts(v View) Facts {
 	isRevokedBeforeOpening := l.Revoked && !f.Group.IsOpen()
 	f.CanFollow = f.IsMember && !f.StateIsStale && f.Group.HasHolder() && !f.NamedAsHolder &&
 		f.Group.IsPromotedIn(l.Epoch) && !l.Epoch.Less(v.Local.Promise) && !isRevokedBeforeOpening
-	// In strict synchronous mode, the primary may need this node before it can accept clients. The primary already has
+	// A primary that must not commit alone may need this node before it can accept clients. The primary already has
 	// every acknowledged commit at that point.
-	f.CanClone = f.CanFollow && (f.Group.IsOpen() || f.Group.IsStrict())
+	f.CanClone = f.CanFollow && (f.Group.IsOpen() || f.minStandbys() > 0)
 	if f.CanFollow {
 		f.Relation, f.Fork = CompareHistory(f.Group, f.PG.Timeline, f.PG.LSN, v.Local.LineageOf(f.PG.Timeline))
 	}

@@ -43,6 +43,7 @@ func newGroupModel(t *rapid.T) *groupModel {
 		l.s.Nodes[id] = fsm.Node{
 			ID: id, Name: "n-" + string(id), Peer: string(id) + ":1", Postgres: string(id) + ":2",
 			Joined: uint64(i + 1), Tags: fsm.Tags{SyncPriority: i % 3},
+			Report: fsm.Report{Flushed: fsm.WALPosition{LSN: 1}},
 		}
 	}
 	l.s.Groups[0] = fsm.Group{
@@ -202,7 +203,7 @@ func (l *groupModel) changeSetting() {
 		mode := rapid.SampledFrom([]fsm.Mode{fsm.Quorum, fsm.On, fsm.Off}).Draw(l.t, "mode")
 		c.Values = fsm.SettingValues{"mode": fmt.Sprint(mode)}
 	case 1:
-		c.Values = fsm.SettingValues{"strict": fmt.Sprint(l.bool("strict"))}
+		c.Values = fsm.SettingValues{"strict": rapid.SampledFrom([]string{"auto", "true", "false"}).Draw(l.t, "strict")}
 	case 2:
 		c.Values = fsm.SettingValues{"synchronous_node_count": fmt.Sprint(rapid.IntRange(1, len(l.ids)).Draw(l.t, "k"))}
 	case 3:
@@ -280,7 +281,7 @@ func (l *groupModel) failover() {
 		}
 	}
 	l.apply(fsm.Expire{Epoch: l.group().Epoch})
-	l.grant(w, InitialSyncSet(l.group(), followers, all))
+	l.grant(w, InitialSyncSet(l.group(), l.s.MinStandbys(l.group(), w), followers, all))
 }
 
 // TestModesKeepEveryAcknowledgedCommit checks that no failover loses an acknowledged commit in any replication mode.

@@ -90,10 +90,11 @@ func refusedPromotion(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.Cann
 // primary, the member could damage the indexes of the whole group.
 func hasOtherCollation(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.CollationMismatch) }
 
-// wasRecentlyUnhealthy reports whether a member's fault began or ended within unhealthy_cooldown.
+// wasRecentlyUnhealthy reports whether a member's fault began or ended within unhealthy_cooldown, or whether the
+// member has just been cut off as primary.
 func (v GroupView) wasRecentlyUnhealthy(id fsm.NodeID) bool {
 	ago, known := v.SinceUnhealthy[id]
-	return known && ago < v.State.Cluster.Settings.UnhealthyCooldown
+	return known && ago < v.State.Cluster.Settings.UnhealthyCooldown || v.wasCutOff(id)
 }
 
 // failedSoonAfterElection reports whether a member has lost the lease that a recent failover gave it. Such a member

@@ -46,6 +46,7 @@ const (
 	ClassProbing           fsm.RuleClass = "probing"
 	ClassHolderDead        fsm.RuleClass = "holder_dead"
 	ClassHolderUnhealthy   fsm.RuleClass = "holder_unhealthy" // The lease of an unhealthy primary is revoked.
+	ClassHolderCutOff      fsm.RuleClass = "holder_cut_off"   // No standby can reach the primary's PostgreSQL.
 	ClassUnhealthyStays    fsm.RuleClass = "unhealthy_stays"  // An unhealthy primary keeps its lease.
 	ClassFailoverRequested fsm.RuleClass = "failover_requested"
 	ClassAwaitingLeaseEnd  fsm.RuleClass = "awaiting_lease_end"

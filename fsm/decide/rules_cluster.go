@@ -37,8 +37,8 @@ const (
 func Cluster(v GroupView) ClusterPlan { return evaluate(ClusterRules, groupFacts(v)) }
 
 // ClusterRules is the Raft leader's rule table for a group. In order, its rules cover the group's initialisation, a
-// dead or unhealthy lease holder, switchovers and restarts, the lease, and elections.
-var ClusterRules = slices.Concat(beginRules, earlyRules, unhealthyRules, plannedRules, electionRules)
+// lease holder that is dead, unhealthy or cut off, switchovers and restarts, the lease, and elections.
+var ClusterRules = slices.Concat(beginRules, earlyRules, unhealthyRules, cutOffRules, plannedRules, electionRules)
 
 // ClusterRuleIndex maps a rule's id to its index in ClusterRules. It is used to display a rule whose id was stored or
 // reported.
@@ -300,7 +300,7 @@ var electionRules = []ClusterRule{
 		When: always[GroupFacts],
 		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			w := *f.chooseWinner()
-			p := InitialSyncSet(f.Group, f.listFollowers(w), f.State.SyncCandidates(f.Group.ID, w.Node))
+			p := f.initialSyncSetOf(w.Node, f.listFollowers(w))
 			if f.Group.Op.BlocksClients() {
 				p = f.syncSetAfterSwitchover(w.Node)
 			}

@@ -372,6 +372,8 @@ var clusterExamples = []struct {
 		"dead before this Raft term",
 		"C130", election(held, probes(true, true), unseenInTerm(4*time.Second)), "RevokeLease",
 	},
+	{"cut off from its standbys", "C141", election(held, standbysAbsent, cutOffFor(time.Minute)), "RevokeLease"},
+	{"no standby acknowledges commits", "C142", election(held, standbysAbsent), "ProbeHolder"},
 	{
 		"unhealthy", "C136", election(held, walHangs),
 		"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: " +

@@ -14,6 +14,10 @@ type Probe struct {
 	Dead    bool       `json:"dead"`
 	Closed  bool       `json:"closed,omitempty"` // The host refuses the connection.
 	Finding fsm.Reason `json:"finding"`
+
+	// The Raft leader adds these fields to a probe that has found the primary dead.
+	DeadFor     time.Duration `json:"-"` // DeadFor is how long all probes of this standby have had that result.
+	ReachesPeer bool          `json:"-"` // The standby reaches the port of another standby.
 }
 
 // HasReachedPort reports whether the primary's port has answered the probe.

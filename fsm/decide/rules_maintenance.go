@@ -138,8 +138,9 @@ func (f Facts) heldEpoch() fsm.Epoch {
 // that server.
 func (f Facts) runsGroupPrimary() bool { return f.NamedAsHolder && f.PG.Reachable && !f.PG.InRecovery }
 
-// maintenanceConf returns the configuration of a server during maintenance. Unless the group is strict, a primary
-// removes missing standbys from synchronous_standby_names without recording the change in the Raft log.
+// maintenanceConf returns the configuration of a server during maintenance. Unless the group is strict or too few
+// would remain, a primary removes missing standbys from synchronous_standby_names without recording the change in the
+// Raft log.
 func (f Facts) maintenanceConf() Conf {
 	if !f.runsGroupPrimary() {
 		c := f.Conf
@@ -153,7 +154,7 @@ func (f Facts) maintenanceConf() Conf {
 	present := slices.DeleteFunc(slices.Clone(c.Sync.S), func(id fsm.NodeID) bool {
 		return !f.removalReason(id).IsZero()
 	})
-	if !f.Group.IsStrict() {
+	if !f.Group.IsStrict() && len(present) >= f.minStandbys() {
 		c.Sync = f.syncSetOf(present)
 		c.Order = SyncOrder(f.State, f.Group, present)
 	}

@@ -419,8 +419,7 @@ var primaryRules = []NodeRule{
 	},
 	{
 		ID: "R218", Name: "create slots for the synchronous standbys",
-		Why: "a new member cannot stream without its slot, so strict synchronous replication would block commits " +
-			"indefinitely",
+		Why: "a new member cannot stream without its slot, so commits that need it would wait indefinitely",
 		When: func(f Facts) bool {
 			t := f.Group.Sync.Target()
 			return f.Primary && f.PG.SlotsOutdated && (f.Group.Sync.IsJoint() || !f.Group.IsSyncEstablished()) &&

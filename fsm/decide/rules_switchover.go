@@ -310,5 +310,5 @@ func (f GroupFacts) syncSetAfterSwitchover(winner fsm.NodeID) fsm.SyncSet {
 			out = append(out, n.ID)
 		}
 	}
-	return InitialSyncSet(f.Group, out, f.State.SyncCandidates(f.Group.ID, winner))
+	return f.initialSyncSetOf(winner, out)
 }

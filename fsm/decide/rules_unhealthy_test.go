@@ -15,6 +15,7 @@ func TestHungPrimaryIsReplaced(t *testing.T) {
 	handovers := 0
 	rapid.Check(t, func(t *rapid.T) {
 		w := &healthModel{groupModel: newGroupModel(t), now: time.Unix(1e9, 0)}
+		w.applyNow(fsm.GroupSet{Values: fsm.SettingValues{"strict": "false"}}) // The model also empties the set.
 		faults := map[fsm.NodeID]fsm.ConditionCode{}
 		for range 60 {
 			w.now = w.now.Add(time.Duration(rapid.IntRange(15, 240).Draw(t, "seconds")) * time.Second)

@@ -27,20 +27,28 @@ func MaxSyncDelay(s fsm.Settings) time.Duration {
 }
 
 // InitialSyncSet returns the first synchronous standby set of a new primary. The set normally consists of the
-// followers, which are the standbys that can stream from the new primary immediately. If strict synchronous mode needs
-// more standbys, the set consists of all candidates instead, and commits wait until enough of them have connected.
-func InitialSyncSet(g fsm.Group, followers, candidates []fsm.NodeID) fsm.SyncSet {
+// followers, which are the standbys that can stream from the new primary immediately. If they are fewer than
+// minStandbys, the set consists of all candidates instead, and commits wait until enough of them have connected.
+func InitialSyncSet(g fsm.Group, minStandbys int, followers, candidates []fsm.NodeID) fsm.SyncSet {
 	switch k := g.RequiredStandbys(); {
 	case g.Mode == fsm.Off, g.InheritedSync != nil:
 		return fsm.SyncSet{}
-	case g.IsStrict() && len(followers) < k:
-		return fsm.NewSyncSet(k, candidates...)
+	case len(followers) < minStandbys:
+		return fsm.NewSyncSet(minStandbys, candidates...)
 	case len(followers) == 0:
 		return fsm.SyncSet{}
 	default:
 		return fsm.NewSyncSet(min(k, len(followers)), followers...)
 	}
 }
+
+func (f GroupFacts) initialSyncSetOf(winner fsm.NodeID, followers []fsm.NodeID) fsm.SyncSet {
+	candidates := f.State.SyncCandidates(f.Group.ID, winner)
+	return InitialSyncSet(f.Group, f.State.MinStandbys(f.Group, winner), followers, candidates)
+}
+
+// minStandbys returns the least number of standbys that the commits of the group's lease holder must wait for.
+func (f Facts) minStandbys() int { return f.State.MinStandbys(f.Group, f.Group.Lease.Holder) }
 
 // nextSyncChange returns the synchronous standby set that the primary should propose next, and the reason. The boolean
 // is false if no change is needed. The result may be an intermediate set, because it is unsafe to change the list of
@@ -83,7 +91,7 @@ func (f Facts) targetSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 		return p, fsm.ReasonSyncCount.With(coded.Quorum(p.K), f.nameList(p.S), coded.AsFormer(target.K),
 			f.Group.Replication()), true
 	}
-	waits := f.Group.IsStrict() && f.countUsableStandbys(target.S) < target.K
+	waits := f.countUsableStandbys(target.S) < min(target.K, f.minStandbys())
 	if !waits && (f.Group.Sync.IsJoint() || !f.Group.IsSyncEstablished()) {
 		return fsm.SyncSet{}, fsm.Reason{}, false
 	}
@@ -141,47 +149,60 @@ func (f Facts) hadEarlierGrant() bool {
 }
 
 // syncSetOf returns the synchronous standby set with the given standbys. The set requires synchronous_node_count
-// acknowledgments. Unless the group uses strict mode, that number is capped at the number of standbys.
+// acknowledgments. With fewer standbys it requires fewer, down to the group's minimum.
 func (f Facts) syncSetOf(standbys []fsm.NodeID) fsm.SyncSet {
-	k := f.Group.RequiredStandbys()
-	if !f.Group.IsStrict() {
-		k = min(k, len(standbys))
-	}
-	return fsm.NewSyncSet(k, standbys...)
+	k := min(f.Group.RequiredStandbys(), len(standbys))
+	return fsm.NewSyncSet(max(k, f.minStandbys()), standbys...)
 }
 
 // removalReason says why a member should leave the synchronous standby set. The result is zero if the member may stay.
 func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
+	n, member := f.State.Nodes[id]
+	if !member {
+		return fsm.ReasonNotMember.With()
+	}
+	if why := f.exclusionReason(n).Or(f.absenceReason(id)); !why.IsZero() {
+		return why
+	}
+	if s := f.senderOf(id); f.isConnected(s) && f.Group.SyncLag > 0 && s.Lag > f.Group.SyncLag {
+		return fsm.ReasonStandbyLags.With(s.Lag, coded.AsExpected(f.Group.SyncLag))
+	}
+	return fsm.Reason{}
+}
+
+// absenceReason says that a standby has been missing or has stood still for too long. Otherwise the result is zero.
+func (f Facts) absenceReason(id fsm.NodeID) fsm.Reason {
 	timeout := f.Settings.DegradeAfter
 	if f.Group.Op.IsIrreversible() || f.Group.IsOpen() && !f.Group.IsSyncEstablished() {
 		timeout = min(timeout, AttachTimeout) // Clients are waiting for this standby.
 	} else if !f.Group.IsOpen() {
 		timeout = max(timeout, minFollowTimeout)
 	}
-	n, member := f.State.Nodes[id]
-	i := slices.IndexFunc(f.PG.Senders, func(s Sender) bool { return s.Node == id })
-	switch {
-	case !member:
-		return fsm.ReasonNotMember.With()
-	case !f.exclusionReason(n).IsZero():
-		return f.exclusionReason(n)
-	case i < 0:
-		return fsm.Reason{}
-	}
-	s := f.PG.Senders[i]
-	// A new primary does not wait for a standby to catch up, because the group would be unavailable meanwhile.
-	isConnected := s.Streaming || s.CatchingUp && f.Group.IsSyncEstablished()
+	s, report := f.senderOf(id), f.State.Nodes[id].Report
 	// One flush can take longer than MaxSyncDelay. Only the standby's own node can see that its disk still works.
-	isWaitingForDisk := n.Report.Conditions.Has(fsm.DiskSlow) && !n.Report.IsUnhealthy() && !s.IsNodeMissing
+	isWaitingForDisk := report.Conditions.Has(fsm.DiskSlow) && !report.IsUnhealthy() && !s.IsNodeMissing
 	switch {
-	case !isConnected && s.MissingFor >= timeout:
+	case s.Node == "":
+	case !f.isConnected(s) && s.MissingFor >= timeout:
 		return fsm.ReasonStandbyMissing.With(s.MissingFor.Round(100 * time.Millisecond))
 	case s.StalledFor >= MaxSyncDelay(f.Settings) && !isWaitingForDisk:
 		return fsm.ReasonStandbyBehind.With(s.StalledFor.Round(100 * time.Millisecond))
-	case isConnected && f.Group.SyncLag > 0 && s.Lag > f.Group.SyncLag:
-		return fsm.ReasonStandbyLags.With(s.Lag, coded.AsExpected(f.Group.SyncLag))
 	}
 	return fsm.Reason{}
+}
+
+// senderOf returns what the primary has observed about a standby, or the zero Sender.
+func (f Facts) senderOf(id fsm.NodeID) Sender {
+	if i := slices.IndexFunc(f.PG.Senders, func(s Sender) bool { return s.Node == id }); i >= 0 {
+		return f.PG.Senders[i]
+	}
+	return Sender{}
+}
+
+// isConnected reports whether a standby streams or catches up. A new primary does not wait for a standby to catch up,
+// because the group would be unavailable meanwhile.
+func (f Facts) isConnected(s Sender) bool {
+	return s.Streaming || s.CatchingUp && f.Group.IsSyncEstablished()
 }
 
 // exclusionReason says why a member should not be a synchronous standby, even if it streams. The result is zero if
@@ -228,10 +249,10 @@ func (f Facts) syncRank(n fsm.Node) (rank int) {
 	return rank
 }
 
-// mayRemoveStandby reports whether a standby may be removed from the synchronous standby set. In strict synchronous
-// mode, that requires enough other streaming standbys in the set.
+// mayRemoveStandby reports whether a standby may be removed from the synchronous standby set. That requires as
+// many other streaming standbys in the set as the group's minimum.
 func (f Facts) mayRemoveStandby(target fsm.SyncSet, id fsm.NodeID) bool {
-	return !f.Group.IsStrict() || f.countUsableStandbys(without(target.S, id)) >= f.Group.RequiredStandbys()
+	return f.countUsableStandbys(without(target.S, id)) >= f.minStandbys()
 }
 
 // countUsableStandbys counts the given members that are streaming and have no reason to leave the synchronous standby

@@ -22,7 +22,7 @@ func TestInitialSyncSet(t *testing.T) {
 		{fsm.Group{Mode: fsm.Quorum, SyncCount: 3, Strict: true}, bc, fsm.NewSyncSet(3, abcd...)},
 		{fsm.Group{Mode: fsm.Quorum, Strict: true}, nil, fsm.NewSyncSet(1, abcd...)},
 	} {
-		if got := InitialSyncSet(tc.g, tc.followers, abcd); !got.Equal(tc.want) {
+		if got := InitialSyncSet(tc.g, fsm.NewState().MinStandbys(tc.g, ""), tc.followers, abcd); !got.Equal(tc.want) {
 			t.Errorf("%s with %v: %+v, want %+v", tc.g.Replication(), tc.followers, got, tc.want)
 		}
 	}

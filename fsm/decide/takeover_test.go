@@ -45,7 +45,7 @@ func TestReplaceInheritedSync(t *testing.T) {
 		if set, _, isDue := f.nextSyncChange(); isDue != (c.want != nil) || isDue && !set.Equal(*c.want) {
 			t.Errorf("%s: got %v and %t, want %v", name, set, isDue, c.want)
 		}
-		if set := InitialSyncSet(f.Group, []fsm.NodeID{"b"}, []fsm.NodeID{"b"}); set.K != 0 {
+		if set := InitialSyncSet(f.Group, f.minStandbys(), []fsm.NodeID{"b"}, []fsm.NodeID{"b"}); set.K != 0 {
 			t.Errorf("%s: the first set is %v", name, set)
 		}
 	}

@@ -70,7 +70,7 @@ func (f Facts) chooseRelay() (id fsm.NodeID, fallback fsm.Condition) {
 	// The check of a switchover refuses a cascading candidate.
 	case f.Group.Op != nil && f.Group.Op.To == f.Self && f.Group.Op.Phase != fsm.Check:
 		return "", fsm.DirectForPromotion.With()
-	case f.Group.IsStrict() && f.countOtherSyncStandbys() < f.Group.RequiredStandbys():
+	case f.countOtherSyncStandbys() < f.minStandbys():
 		return "", fsm.DirectForStrictGroup.With()
 	case KeepsSlotCopies(f.State, f.Group) && n.Report.PGVersion >= fsm.FailoverSlotsVersion:
 		return "", fsm.DirectForSlotSync.With()

@@ -87,11 +87,11 @@ func (r *rebuilder) confirmPrimary(ctx context.Context, group fsm.GroupID, e fsm
 	})
 }
 
-// mayCloneFromPrimary reports whether the group has a primary that accepts clients. With strict synchronous replication
-// a completed promotion is enough, because the primary may need a new standby before it can accept clients.
+// mayCloneFromPrimary reports whether the group has a primary that accepts clients. If it must not commit alone, a
+// completed promotion is enough, because the primary may need a new standby before it can accept clients.
 func mayCloneFromPrimary(s *fsm.State, g fsm.Group) bool {
 	_, isPromoted := s.PromotedPrimary(g.ID)
-	return g.IsOpen() || isPromoted && g.IsStrict()
+	return g.IsOpen() || isPromoted && s.NeedsStandby(g)
 }
 
 // confirmAndStop checks that the group's primary is still the primary of epoch e, and then stops the local server if it

@@ -97,6 +97,9 @@ func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	if id := a.senders.slowStandby; id != "" {
 		found.Add(fsm.StandbySlow.With(v.State.Name(id)))
 	}
+	if decide.AreStandbysAbsent(v) {
+		found.Add(fsm.StandbysAbsent.With())
+	}
 	if a.cfg.ListConditions != nil {
 		found.Add(a.cfg.ListConditions()...)
 	}

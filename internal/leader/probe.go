@@ -13,6 +13,8 @@ import (
 const (
 	probeTimeout  = 800 * time.Millisecond
 	probeInterval = 250 * time.Millisecond
+	// maxProbeGap is the longest time between two answers of a standby that count as one series of probes.
+	maxProbeGap = 3 * time.Second
 	// maxProbedGroups limits how many groups' primaries are probed at once. An overloaded leader processes all
 	// keepalives late, and probing every primary would add to its load.
 	maxProbedGroups = 64
@@ -73,15 +75,34 @@ func (t *term) probeHolder(ctx context.Context, s *fsm.State, g fsm.Group, witne
 	}
 	pr.startedAt = time.Now()
 	holder := s.Nodes[g.Lease.Holder]
+	silence, isSeen := t.leadership.SinceKeepalive(holder.ID)
 	for _, id := range witnesses {
 		pr.inFlight++
+		// Only a holder whose agent outlives its port can be cut off. No other failover waits for probes of the peers.
+		mayBeCutOff := isSeen && silence < decide.AliveWithin && pr.answers[id].DeadFor >= decide.AliveWithin
 		t.wg.Go(func() {
 			pctx, cancel := context.WithTimeout(ctx, probeTimeout)
 			defer cancel()
 			p, err := t.cfg.Recruiter.Probe(pctx, s.Nodes[id], holder)
+			if p.Dead && mayBeCutOff {
+				p.ReachesPeer = t.reachesAnyPeer(ctx, s, id, witnesses)
+			}
 			t.runInLoop(ctx, func() { pr.record(id, p, err) })
 		})
 	}
+}
+
+// reachesAnyPeer reports whether a standby can reach the PostgreSQL port of another one of the given standbys.
+func (t *term) reachesAnyPeer(ctx context.Context, s *fsm.State, from fsm.NodeID, standbys []fsm.NodeID) bool {
+	return slices.ContainsFunc(standbys, func(peer fsm.NodeID) bool {
+		if peer == from {
+			return false
+		}
+		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+		defer cancel()
+		p, err := t.cfg.Recruiter.Probe(ctx, s.Nodes[from], s.Nodes[peer])
+		return err == nil && p.HasReachedPort()
+	})
 }
 
 // record stores one standby's answer to whether it can reach the lease holder. A late answer is harmless, because p is
@@ -89,6 +110,9 @@ func (t *term) probeHolder(ctx context.Context, s *fsm.State, g fsm.Group, witne
 func (p *holderProbes) record(witness fsm.NodeID, probe decide.Probe, err error) {
 	p.inFlight--
 	if err == nil {
+		if last := p.answers[witness]; last.Dead && probe.Dead && time.Since(last.at) < maxProbeGap {
+			probe.DeadFor = last.DeadFor + time.Since(last.at)
+		}
 		p.answers[witness] = timedProbe{probe, time.Now()}
 		if probe.HasReachedPort() { // A walreceiver's last message may be a second old.
 			p.lastReached = time.Now()

@@ -158,7 +158,7 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 		add(w.leadingSince, fsm.EventLeaderElected)
 	default: // An unhealthy primary refuses writes before it reports the fault, and a release waits for a Raft leader.
 		change.isLowerBound = h.Class == decide.ClassHolderUnhealthy || newLeader && h.Kind == fsm.EventReleased ||
-			h.Reason.Has(fsm.ReasonHolderRebooted)
+			h.Class == decide.ClassHolderCutOff || h.Reason.Has(fsm.ReasonHolderRebooted)
 	}
 	first := now
 	if len(change.steps) > 0 {

@@ -47,7 +47,7 @@ func (r *Runner) PlanReinit(ctx context.Context, s *fsm.State, n fsm.Node, o age
 			"\nHINT: see 'matriarch backup list', or omit --from-backup", n.Name, choice.Name))
 	}
 	_, err = r.FetchStatus(ctx, n)
-	if err := errlist.Join(append(errs, err)...); err != nil {
+	if err := errlist.Join(append(errs, err, r.checkNotLastStandby(ctx, s, n))...); err != nil {
 		return nil, err
 	}
 	return p, nil

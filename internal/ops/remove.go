@@ -165,6 +165,9 @@ func (r *Runner) checkGroupWithout(ctx context.Context, st view.Status, n fsm.No
 			"\nDETAIL: removing node %s would leave %d reachable, so commits would wait;"+
 			"\nHINT: first add a standby, lower synchronous_node_count, or run 'matriarch config set%s strict=false'",
 			group, g.RequiredStandbys(), n.Name, left, group.Flag())
+	case s.NeedsStandby(g) && g.Sync.Has(n.ID) && len(Subtract(candidates, []fsm.NodeID{n.ID})) == 0 &&
+		s.CountPossibleSyncStandbys(g.ID, g.Lease.Holder, n.ID) >= 2:
+		return refuseLastStandby(s, n)
 	}
 	return nil
 }

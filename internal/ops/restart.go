@@ -178,7 +178,10 @@ func (p *RestartPlan) checkRestart(ctx context.Context, n fsm.Node, members []fs
 			return message.Errorf("nothing was restarted, because node %s did not report its state (%w);"+
 				"\nHINT: if the node is down, start it, or name only the other servers with --node", n.Name, err)
 		}
-		return nil
+		if p.o.Force {
+			return nil
+		}
+		return p.r.checkNotLastStandby(ctx, p.state, n)
 	}
 	// The state machine's refusal would otherwise come after the confirmation, or after other restarts.
 	put := p.planPrimaryRestart(n).OperationPut

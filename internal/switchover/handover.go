@@ -229,6 +229,12 @@ func (h *Handover) leaveSyncStandbys(ctx context.Context) error {
 	if !h.isRequiredForCommits(down) {
 		return nil
 	}
+	g := h.Env.GroupState()
+	others := ops.Subtract(g.Sync.Target().S, append(down, h.Env.Self.NodeID))
+	if len(others) == 0 && h.Env.State().NeedsStandby(g) {
+		h.Env.Log.Warn("stopping the last synchronous standby: commits wait until another standby streams")
+		return nil
+	}
 	h.AnnounceLeaving()
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()

@@ -287,9 +287,11 @@ func (t *translator) translatePolicy() {
 	p := Policy{
 		Cluster: fsm.SettingValues{"default_mode": string(mode)},
 		Group: fsm.SettingValues{
-			"mode": string(mode), "strict": strconv.FormatBool(d.IsTrue("synchronous_mode_strict")),
-			"failsafe": strconv.FormatBool(d.IsTrue("failsafe_mode")),
+			"mode": string(mode), "failsafe": strconv.FormatBool(d.IsTrue("failsafe_mode")),
 		},
+	}
+	if d.IsTrue("synchronous_mode_strict") { // Patroni's default becomes Matriarch's default.
+		p.Group["strict"] = "true"
 	}
 	if cmp.Or(d["primary_start_timeout"], d["master_start_timeout"]) != "0" { // Patroni's default is 300 s.
 		p.Group["on_crash"] = "stay"

@@ -52,7 +52,7 @@ type Group struct {
 	Strict    bool        `json:"strict,omitempty"`
 	SyncCount int         `json:"synchronous_node_count"`
 	SyncLag   int64       `json:"maximum_lag_on_syncnode,omitempty"` // bytes; 0: no limit
-	// CommitsBlocked means that the group is in strict synchronous mode and that fewer standbys than a commit needs are
+	// CommitsBlocked means that the primary must not commit alone, and that fewer standbys than a commit needs are
 	// known to be streaming.
 	CommitsBlocked bool `json:"commits_blocked,omitempty"`
 	Paused         bool `json:"paused,omitempty"`
@@ -219,9 +219,18 @@ func countDirectStandbys(s *fsm.State, g fsm.Group) (n int) {
 }
 
 // commitsWait reports whether commits are blocked because too few synchronous standbys are alive and streaming. This
-// applies only to a group in strict synchronous mode, which never falls back to asynchronous commits.
+// applies only to a group whose primary must not commit alone.
 func commitsWait(st Status, g fsm.Group) bool {
-	if !g.IsStrict() || !g.HasHolder() {
+	if !g.HasHolder() || !st.State.NeedsStandby(g) {
+		return false
+	}
+	// A standby behind a firewall still reports that it streams.
+	_, isSilent := st.Silence(g.Lease.Holder)
+	if !isSilent && st.reportOf(st.State.Nodes[g.Lease.Holder]).Conditions.Has(fsm.StandbysAbsent) {
+		return true
+	}
+	// The standbys need a moment to follow a new primary. Without a Raft leader, their reports are outdated.
+	if !g.IsStrict() && (!g.IsSyncEstablished() || isSilent || st.hasNoRaftLeader()) {
 		return false
 	}
 	target, n := g.Sync.Target(), 0
@@ -230,7 +239,7 @@ func commitsWait(st Status, g fsm.Group) bool {
 			n++
 		}
 	}
-	return n < target.K
+	return n < min(target.K, st.State.MinStandbys(g, g.Lease.Holder))
 }
 
 // isKnownToStream reports whether there is present evidence that a standby streams from the group's primary. The

@@ -98,7 +98,7 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 	// These codes are skipped here. checkPrimary, checkStandby and addUnhealthyMember add them where they apply.
 	isListed := map[ProblemCode]bool{
 		"": true, "action-fails": true, "archive-failing": true, "upstream-unused": true, "node-unhealthy": true,
-		problemForeignData: true, "watchdog-failed": r.Conditions.Has(fsm.CannotPromote),
+		problemForeignData: true, "watchdog-failed": r.Conditions.Has(fsm.CannotPromote), "commits-wait": true,
 	}
 	for _, c := range r.Conditions {
 		problem := ProblemCode(c.Problem())

@@ -17,7 +17,8 @@ func TestConditionsAreListedAsProblems(t *testing.T) {
 	unlisted := []fsm.AnyCode{
 		fsm.WatchdogEnabled, fsm.StartFails, fsm.AsideLimitReached, fsm.OperatorCertificate, fsm.OwnPgBackRest,
 		fsm.SlotCopyOutdated,
-		fsm.SitePromised, // Only a standby site has it, and lists it as not ready.
+		fsm.StandbysAbsent, // It becomes the group's problem commits-wait.
+		fsm.SitePromised,   // Only a standby site has it, and lists it as not ready.
 	}
 	for _, code := range fsm.ListConditionCodes() {
 		for _, c := range []fsm.Condition{{Code: code, Args: [4]string{"a", "b", "c", "d"}}, {Code: code}} {

@@ -75,6 +75,10 @@ func (f *problemFinder) offerLostGroupRemoval(p *Problem, g fsm.Group) {
 // checkWrites adds a problem if the group cannot accept writes. It returns true if the group accepts writes.
 func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 	lost := f.primaryLostAt(raw)
+	cause := "does not commit on one host, and is"
+	if g.Strict {
+		cause = "is in strict mode and"
+	}
 	switch k := raw.Sync.Target().K; {
 	case raw.SystemID == "":
 		f.addAboutGroup("not-initialised", g.ID, "is not initialised")
@@ -90,17 +94,17 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 		f.explainElection(p, raw)
 		f.offerLostGroupRemoval(p, raw)
 		f.explainUpgradeOutage(p, raw)
-	case g.CommitsBlocked && f.st.hasNoRaftLeader() && f.st.Node != raw.Lease.Holder:
+	case g.CommitsBlocked && g.Strict && f.st.hasNoRaftLeader() && f.st.Node != raw.Lease.Holder:
 		f.addAboutGroup("commits-wait", g.ID, "is in strict mode and may be waiting for a standby: without a Raft "+
 			"leader, only %s knows which standbys are streaming", g.Primary)
 	case g.CommitsBlocked && !g.Open:
 		p := f.addAboutGroup("commits-wait", g.ID,
-			"is in strict mode and waiting for a standby: %s accepts clients once %s acknowledged its first commit",
-			g.Primary, Pluralize(k, "standby has", "standbys have"))
+			"%s waiting for a standby: %s accepts clients once %s acknowledged its first commit",
+			cause, g.Primary, Pluralize(k, "standby has", "standbys have"))
 		p.Since = lost
 	case g.CommitsBlocked:
-		f.addAboutGroup("commits-wait", g.ID, "is in strict mode and waiting for a standby: commits on %s need %s",
-			g.Primary, g.Sync)
+		f.addAboutGroup("commits-wait", g.ID, "%s waiting for a standby: commits on %s need %s",
+			cause, g.Primary, g.Sync)
 	case !g.Open:
 		f.addForGroupOn(problemPrimaryOpening, g.ID, g.Primary, "writes are unavailable while %s becomes primary",
 			g.Primary).Since = lost

@@ -235,6 +235,25 @@ var problemCases = []struct {
 	},
 	{
 		"commits-wait",
+		"group 1 does not commit on one host, and is waiting for a standby: commits on work1-2 need any 1 of (work1-1)",
+		0,
+		statusWith(func(st *view.Status) {
+			st.State.Cluster.ActiveProtocol = fsm.Protocol
+			for id, n := range st.State.Nodes {
+				n.Protocol, n.Report.Flushed.LSN = fsm.Protocol, 1
+				n.Tags.NoSync = false
+				switch id {
+				case viewtest.Work2:
+					n.Report.Conditions.Add(fsm.StandbysAbsent.With())
+				case viewtest.Coord3:
+					n.Group = 1
+				}
+				st.State.Nodes[id] = n
+			}
+		}),
+	},
+	{
+		"commits-wait",
 		"group 1 is in strict mode and waiting for a standby: commits on work1-2 need any 1 of (work1-1)", 0,
 		statusWith(silenceNode(viewtest.Work1), editGroup1(func(g *fsm.Group) { g.Strict = true })),
 	},

@@ -27,6 +27,8 @@ func TestMaintenance(t *testing.T) {
 	c.Run("without a majority, and restarted manually", func(t *testing.T) {
 		w := c.Write(0)
 		local := p.WriteLocally()
+		mustRun(t, p, "config", "set", "strict=false") // The primary is to commit without its standbys.
+		defer mustRun(t, p, "config", "set", "strict=auto")
 		mustRun(t, p, "maintenance", "begin", "--yes", "--for", "1s")
 		c.Eventually("the alert's metric", func() error {
 			if !strings.Contains(scrape(t, c.Leader()), "matriarch_group_maintenance_until_timestamp_seconds") {

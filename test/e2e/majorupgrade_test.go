@@ -375,7 +375,9 @@ func TestUpgradedPrimaryIsLost(t *testing.T) {
 			p := l.WaitPrimary(0)
 			next := others(l.Nodes, p)[0]
 			mustRun(t, p, "config", "set", "--yes", "replica_max_rate=32kB")
-			mustRun(t, p, "config", "set", "--yes", fmt.Sprint("strict=", isStrict))
+			if isStrict {
+				mustRun(t, p, "config", "set", "--yes", "strict=true")
+			}
 			w := l.Write(0)
 			w.WaitAck()
 			if !isStrict {

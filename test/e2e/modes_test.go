@@ -2,19 +2,23 @@ package e2e
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
+	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
 
-// TestModes changes the replication mode while clients write, and powers off the standbys of groups in strict mode.
+// TestModes changes the replication mode while clients write, and powers off standbys with each value of strict.
 // Group 0 has two nodes, and group 1 has three.
 func TestModes(t *testing.T) {
 	full.Only(t)
@@ -70,6 +74,34 @@ func TestModes(t *testing.T) {
 		trio.WaitAck()
 		waitSyncNames(t, c, p, fsm.On)
 		old.Start()
+		c.WaitHealthy()
+	})
+
+	c.Run("a group of three waits for either standby by default", func(t *testing.T) {
+		p := c.WaitPrimary(1)
+		first, last := others(workers, p)[0], others(workers, p)[1]
+		first.Stop()
+		trio.WaitAck()
+		wantRefusal(t, p.CLI("restart", "--yes", "--node", last.Name), "no other standby can acknowledge")
+		wantRefusal(t, p.CLI("reinit", "--yes", last.Name), "no other standby can acknowledge")
+		last.PowerOff()
+		waitList(t, c, p, "group 1 does not commit on one host")
+		tried := trio.Tried()
+		c.WaitState("the primary has given up on its standbys", func(st view.Status) error {
+			if !st.State.Nodes[p.ID()].Report.Conditions.Has(fsm.StandbysAbsent) {
+				return errors.New("not yet")
+			}
+			return nil
+		})
+		require.Zero(t, ackedBeyond(trio, tried), "writes were acknowledged by %s alone", p.Name)
+		first.Start()
+		trio.WaitAck()
+		first.PowerOff()
+		waitList(t, c, p, "group 1 does not commit on one host")
+		setGroupSettings(t, c, 1, "strict=false")
+		trio.WaitAck()
+		first.Start()
+		last.Start()
 		c.WaitHealthy()
 	})
 

@@ -230,7 +230,6 @@ func TestRunbooksForOutages(t *testing.T) {
 		p.Exec("postgres", "CREATE TABLE committed_alone ()")
 		startAgain(standby)
 		o.runNext(p)
-		mustRun(t, at, "config", "set", "--group", "1", "strict=false")
 	})
 	followRunbook(c, "no-primary", func(t *testing.T, o *operator) {
 		loseTwo := func() (primary, standby, left *cluster.Node) {

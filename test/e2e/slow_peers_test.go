@@ -82,7 +82,7 @@ func TestStandbyThatHoldsUpCommitsLeaves(t *testing.T) {
 	primary := c.WaitPrimary(0)
 	primary.Exec("app", "CREATE TABLE applied ()")
 	for _, mode := range []string{"quorum", "on"} {
-		setSettings(t, c, "--group", "0", "mode="+mode)
+		setSettings(t, c, "--group", "0", "mode="+mode, "strict=false") // Otherwise the last standby stays.
 		c.WaitHealthy()
 		for _, n := range others(nodes, primary) {
 			n.Exec("postgres", "SELECT pg_wal_replay_pause()")

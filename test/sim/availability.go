@@ -162,6 +162,9 @@ func (m *machine) isEligible(g fsm.Group, members []*machine) bool {
 			standbys++
 		}
 	}
+	if standbys == 0 && g.Sync.Target().K > 0 && m.w.hasDefaultMinimum(g, m) {
+		return false
+	}
 	return !g.IsStrict() || standbys >= g.RequiredStandbys() && !m.tags.NoSync
 }
 

@@ -122,6 +122,9 @@ func TestIrreplaceableHungPrimaryIsRestarted(t *testing.T) {
 // TestRecoveredPrimaryStays checks that a primary is not replaced for a fault that ended before its election.
 func TestRecoveredPrimaryStays(t *testing.T) {
 	runAvailabilityScenario(t, func(s *scenario) string {
+		if why := s.allowLoneCommits(); why != "" {
+			return why
+		}
 		_, standbys := s.primaryAndStandbys(0)
 		for _, m := range standbys {
 			s.w.net.Cut(s.primary.pgHost, m.pgHost)

@@ -14,7 +14,7 @@ import (
 // defaultGroupSettings returns the settings of a quorum group in which syncCount standbys acknowledge a commit.
 func (w *World) defaultGroupSettings(id fsm.GroupID, syncCount int) fsm.GroupSet {
 	return fsm.GroupSet{Group: id, Values: fsm.SettingValues{
-		"mode": "quorum", "early_failover": fmt.Sprint(w.earlyFailover), "strict": "false",
+		"mode": "quorum", "early_failover": fmt.Sprint(w.earlyFailover), "strict": fsm.StrictAuto,
 		"synchronous_node_count": fmt.Sprint(syncCount), "maximum_lag_on_syncnode": "0",
 	}}
 }
@@ -41,7 +41,7 @@ func (w *World) randomGroupSettings(rng *rand.Rand, id fsm.GroupID) fsm.GroupSet
 	}
 	c.Values["synchronous_node_count"] = fmt.Sprint(1 + rng.IntN(max(able-1, 1)))
 	// Without a possible synchronous standby, strict mode would block commits forever.
-	c.Values["strict"] = fmt.Sprint(rng.IntN(3) == 0 && able > 1)
+	c.Values["strict"] = []string{fmt.Sprint(able > 1), "false", fsm.StrictAuto}[rng.IntN(3)]
 	if rng.IntN(3) == 0 {
 		c.Values["maximum_lag_on_syncnode"] = fmt.Sprint(lsnStep * (10 + rng.IntN(60)))
 	}

@@ -75,6 +75,9 @@ func TestNewPrimaryDropsStandbyWithHungDisk(t *testing.T) {
 }
 
 func (s *scenario) hangStandbyDiskInFailover() string {
+	if why := s.allowLoneCommits(); why != "" {
+		return why
+	}
 	before, _ := s.w.lease(0)
 	s.powerOffFor(s.primary, 2*time.Minute)
 	next := s.awaitNextPrimary(0, before, takeoverLimit)

@@ -314,6 +314,7 @@ func (p *process) onStateChange(prev, next *fsm.State) {
 		w.states[next.Index] = string(b)
 	}
 	w.markAsyncGroups(next)
+	w.trackProtection(next)
 	w.watchers = slices.DeleteFunc(w.watchers, func(seen func(*fsm.State) bool) bool { return seen(next) })
 	w.mu.Unlock()
 	if p.agent != nil {

@@ -16,6 +16,9 @@ import (
 // voteWithoutLog lets the primary acknowledge commits alone, while only the primary and one other voter know that the
 // synchronous set is empty. Then the primary is lost, and that voter returns without those log entries.
 func (s *scenario) voteWithoutLog() string {
+	if why := s.allowLoneCommits(); why != "" {
+		return why
+	}
 	_, standbys := s.primaryAndStandbys(0)
 	victim, absent := standbys[0], standbys[1]
 	victim.agent.kill()

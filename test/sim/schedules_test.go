@@ -396,6 +396,9 @@ func (s *scenario) suspendPrimaryAgent() string {
 // loseBothStandbys powers off both standbys, and waits until commits wait for no standby. It returns the first standby,
 // which restarts after the given time.
 func (s *scenario) loseBothStandbys(first time.Duration) (back *machine, why string) {
+	if why := s.allowLoneCommits(); why != "" {
+		return nil, why
+	}
 	_, standbys := s.primaryAndStandbys(0)
 	s.powerOffFor(standbys[0], first)
 	s.powerOffFor(standbys[1], 80*time.Second)

@@ -62,6 +62,7 @@ type proc struct {
 	primary          bool
 	epoch            fsm.Epoch // the epoch of the promotion
 	startedManually  bool      // An operator started the server.
+	isSyncOverridden bool      // Someone has changed synchronous_standby_names behind the agent's back.
 
 	stopping    bool            // A fast shutdown has started.
 	sessions    context.Context // the context of all sessions except streaming walsenders
@@ -286,6 +287,8 @@ func (p *proc) serve(c net.Conn) {
 		_ = p.w.send(c, refusal{"no pg_hba.conf entry"})
 	case h.kind == "replication" || h.kind == "cascade":
 		p.walsender(c, h)
+	case h.kind == "probe":
+		_ = p.w.send(c, refusal{"the probe needs no session"})
 	case h.kind == "backup":
 		p.backup(c)
 	case h.kind == "client":
@@ -318,6 +321,7 @@ func (p *proc) commit(ctx context.Context, value uint64) error {
 		return err
 	}
 	if value != 0 {
+		p.checkNotAlone(at)
 		p.visible[value] = true
 		p.w.group(p.m.group).lastAck = time.Now()
 		p.w.group(p.m.group).acked[value] = origin{p.m.name, p.epoch}

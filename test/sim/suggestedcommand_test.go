@@ -62,6 +62,11 @@ func (s *scenario) loseMembersAndRecover() string {
 			w.logf("writes resumed, command used: %q", asked)
 			return ""
 		}
+		state := w.latestState()
+		if state.Nodes[state.Groups[0].Lease.Holder].Report.Conditions.Has(fsm.StandbysAbsent) {
+			override := fsm.GroupSet{Values: fsm.SettingValues{"strict": "false"}} // 'status' suggests this.
+			_ = w.setGroup(s.ctx, w.leader(), override)                            // The next round repeats a failure.
+		}
 		reason = s.leaderReason()
 		if m := suggestedCommand.FindStringSubmatch(reason); m != nil && asked == "" {
 			asked = m[0]

@@ -11,6 +11,7 @@ func (m *machine) overrideSync(pair fsm.SyncSet) {
 		return
 	}
 	m.w.recordFaultLocked("%s: synchronous_standby_names is set to %d of %v", m.name, pair.K, pair.S)
+	p.isSyncOverridden = true
 	c := p.conf
 	c.Sync, c.Order = pair, nil
 	p.reload(c)

@@ -32,6 +32,9 @@ func (s *scenario) rollBackOnlySyncStandby() string {
 
 // endWithSilentPrimary lets the primary commit alone during maintenance, cuts its power, and names a standby instead.
 func (s *scenario) endWithSilentPrimary() string {
+	if why := s.allowLoneCommits(); why != "" {
+		return why
+	}
 	_, standbys := s.primaryAndStandbys(0)
 	isFencingSuspended := func() bool {
 		return standbys[0].sentinel.fencingSuspended && standbys[1].sentinel.fencingSuspended

@@ -41,6 +41,8 @@ type World struct {
 	defaultConfig bool
 	syncCount     int           // synchronous_node_count if defaultConfig is set
 	ttl           time.Duration // the lease TTL; 0 selects the constant ttl
+	// protectionIndex is the index of the newest state that trackProtection has seen.
+	protectionIndex uint64
 	// Clocks may stop. Two servers can then accept writes, but acknowledged writes must still survive.
 	clocksMayStop        bool
 	rng                  *rand.Rand
@@ -86,6 +88,7 @@ type groupRecord struct {
 	seen          map[uint64]origin // values that a reader saw, and where first
 	opened        int               // how often a server opened for clients
 	mayLoseWrites bool              // The group has been asynchronous, so values in acked and seen may be lost.
+	isProtected   bool              // Every acknowledged commit must be on a standby.
 
 	lastAck         time.Time     // when the last write was acknowledged
 	avoidableOutage time.Duration // how long no write has been acknowledged although a safe primary exists

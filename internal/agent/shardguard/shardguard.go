@@ -72,7 +72,7 @@ func (n *Guard) CheckLocalData(ctx context.Context) error {
 func (n *Guard) checkMemberMayBeDiscarded(ctx context.Context, s *fsm.State, member fsm.Node) error {
 	holders, err := n.queryShardHolders(ctx, s, member.Group)
 	if err != nil {
-		if g := s.Groups[member.Group]; g.IsOpen() || !g.IsStrict() {
+		if g := s.Groups[member.Group]; g.IsOpen() || !s.NeedsStandby(g) {
 			return fmt.Errorf("could not check whether this server has the only copy of shards: %w", err)
 		}
 		n.Log.Warn("could not check the Citus shard placements, continuing without the check", "group",

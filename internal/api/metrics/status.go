@@ -142,7 +142,7 @@ func collectGroup(e emitter, g view.Group) {
 	e.boolGauge("matriarch_group_degraded", g.Degraded,
 		"1 if commits wait for fewer standbys than configured, else 0.")
 	e.boolGauge("matriarch_group_waiting", g.CommitsBlocked,
-		"1 if commits are blocked because strict synchronous replication is missing a standby, else 0.")
+		"1 if commits are blocked because too few synchronous standbys are streaming, else 0.")
 	e.boolGauge("matriarch_group_paused", g.Paused, "1 if automatic failover is suspended for the group, else 0.")
 	e.boolGauge("matriarch_group_early_failover", g.EarlyFailover != "" && g.EarlyFailoverObstacle == "",
 		"1 if the group could fail over without data loss before the primary's lease expires, else 0.")

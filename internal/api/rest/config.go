@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 
 	"matriarch/fsm"
@@ -56,7 +57,7 @@ func patroniKeys(s fsm.Settings, g fsm.Group) map[string]patroniKey {
 		"pause":                   {true, "paused", g.IsPaused(), nil},
 		"failsafe_mode":           {true, "failsafe", g.Failsafe, nil},
 		"synchronous_mode":        {true, "mode", mode, convertMode},
-		"synchronous_mode_strict": {true, "strict", g.Strict, nil},
+		"synchronous_mode_strict": {true, "strict", g.Strict, convertStrict},
 		"synchronous_node_count":  {true, "synchronous_node_count", g.RequiredStandbys(), nil},
 		"maximum_lag_on_syncnode": {true, "maximum_lag_on_syncnode", g.SyncLag, convertNoLimit},
 	}
@@ -72,6 +73,14 @@ func addSecondsUnit(v string) string {
 
 func convertMode(v string) string {
 	return cmp.Or(map[string]string{"true": string(fsm.On), "false": string(fsm.Off)}[v], v)
+}
+
+// convertStrict converts false, Patroni's default, to Matriarch's default. Configuration tools send it unasked.
+func convertStrict(v string) string {
+	if isOn, err := strconv.ParseBool(v); err == nil && !isOn {
+		return fsm.StrictAuto
+	}
+	return v
 }
 
 // convertNoLimit converts -1, Patroni's value for no limit, to Matriarch's value 0.

@@ -315,3 +315,12 @@ func TestConfigAcceptsFormerKeyOfPatroni(t *testing.T) {
 		}
 	}
 }
+
+func TestPatronisDefaultOfStrictIsNoOverride(t *testing.T) {
+	for isStrict, want := range map[bool]fsm.SettingValues{true: {"strict": fsm.StrictAuto}, false: nil} {
+		settings, change := fsm.DefaultSettings(), fsm.GroupSet{}
+		key := patroniKeys(settings, fsm.Group{Strict: isStrict})["synchronous_mode_strict"]
+		require.NoError(t, key.setValue(&settings, &change, "synchronous_mode_strict", false))
+		require.Equal(t, want, change.Values)
+	}
+}

@@ -197,7 +197,8 @@ func (a *actionPlan) restart(ctx context.Context) error {
 	a.Command, a.Confirm = "matriarch restart --node "+n.Name, n.Name
 	a.addEffect("PostgreSQL on %s shuts down cleanly and starts again. Its sessions are terminated.", n.Name)
 	if set := a.g.Sync.Target(); set.Has(n.ID) && len(set.S) <= set.K {
-		a.addEffect("Commits need this standby, and wait %s.", either(a.g.Strict, "until it is back",
+		isNeeded := len(set.S) <= a.state.MinStandbys(a.g, a.g.Lease.Holder)
+		a.addEffect("Commits need this standby, and wait %s.", either(isNeeded, "until it is back",
 			"for up to "+fsm.FormatDuration(a.state.Cluster.Settings.DegradeAfter)))
 	}
 	restart, err := a.runner.PlanRestart(ctx, a.state, ops.RestartOptions{

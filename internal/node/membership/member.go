@@ -112,11 +112,13 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 	if !ok {
 		return true
 	}
-	want := fsm.WithoutNewerFields(m.describeSelf(ctx), s.Cluster.ActiveProtocol)
+	want := m.describeSelf(ctx)
+	want.IsNoSyncForStop = m.leaving.Load() && !want.Tags.NoSync
+	want.Tags.NoSync = want.Tags.NoSync || want.IsNoSyncForStop
+	want = fsm.WithoutNewerFields(want, s.Cluster.ActiveProtocol)
 	want.Joined = have.Joined
 	want.Report = have.Report
 	want.OriginalName = have.OriginalName
-	want.Tags.NoSync = want.Tags.NoSync || m.leaving.Load()
 	want.Tags.NoLoadBalance = want.Tags.NoLoadBalance || m.refusesReaders.Load()
 	if isSameNode(have, want) {
 		return true

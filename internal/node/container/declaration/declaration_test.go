@@ -51,7 +51,7 @@ func TestChangeResetsOnlyWhatWasDeclared(t *testing.T) {
 			"{settings: {ttl: 30s, strict: true}, parameters: {Work_Mem: 2MB}, databases: [b]}",
 			"30s 9s [app b] map[strict:true] map[jit:off work_mem:2MB] [manual]",
 		},
-		{"hba: [local all all reject]", "20s 9s [app b] map[strict:false] map[jit:off] [local all all reject]"},
+		{"hba: [local all all reject]", "20s 9s [app b] map[strict:auto] map[jit:off] [local all all reject]"},
 		{"", "20s 9s [app b] map[] map[jit:off] []"},
 	} {
 		d := mustParse(t, step.text)

@@ -1,0 +1,58 @@
+package decide
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"matriarch/fsm"
+)
+
+// standbysAbsent makes the primary a report that no standby acknowledges its commits.
+var standbysAbsent = withFault("a", fsm.StandbysAbsent.Code())
+
+// cutOffFor gives both standbys probes that have failed for the given time, while they reach each other.
+func cutOffFor(duration time.Duration) func(*GroupView) {
+	return func(v *GroupView) {
+		probes(true, true)(v)
+		for id, p := range v.Probes {
+			p.DeadFor, p.ReachesPeer = duration, true
+			v.Probes[id] = p
+		}
+	}
+}
+
+func TestPrimaryIsReplacedOnlyForItsOwnNetwork(t *testing.T) {
+	probeOfC := func(p Probe) func(*GroupView) { return func(v *GroupView) { v.Probes["c"] = p } }
+	for name, edit := range map[string]func(*GroupView){
+		"a pause":                    cutOffFor(2 * time.Second),
+		"the port is blocked on all": probeOfC(Probe{Dead: true, DeadFor: time.Minute}),
+		"one standby reaches it":     probeOfC(Probe{}),
+		"one standby is down":        setRole("c", ""),
+		"a pair":                     tag("c", func(t *fsm.Tags) { t.NoSync = true }),
+		"no automatic failover":      edit(func(g *fsm.Group) { g.AutoFailoverOff = true }),
+		"backing off":                failedOver(99, time.Second),
+	} {
+		_, isRevoked := Cluster(election(held, standbysAbsent, cutOffFor(time.Minute), edit)).Action.(RevokeLease)
+		require.False(t, isRevoked, name)
+	}
+}
+
+func TestPrimaryThatWasCutOffLosesTheElection(t *testing.T) {
+	v := election(recruits(rec("a", 300), rec("b", 200), rec("c", 200)))
+	require.EqualValues(t, "a", Cluster(v).Action.(GrantLease).To.Node)
+	revoked := fsm.Event{Kind: fsm.EventRevoked, Class: ClassHolderCutOff}
+	v.State.History = map[fsm.GroupID][]fsm.HistoryEntry{0: {{Epoch: v.Group.Epoch, Event: revoked}}}
+	require.EqualValues(t, "b", Cluster(v).Action.(GrantLease).To.Node)
+}
+
+func TestIdlePrimaryIsProbedWhenNoStandbyStreams(t *testing.T) {
+	v := election(held)
+	v.State.Cluster.ActiveProtocol = fsm.Protocol
+	for id, n := range v.State.Nodes {
+		n.Report.Flushed.LSN = 1
+		v.State.Nodes[id] = n
+	}
+	require.IsType(t, ProbeHolder{}, Cluster(v).Action)
+}

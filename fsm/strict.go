@@ -1,0 +1,65 @@
+package fsm
+
+import "strconv"
+
+// StrictAuto is the default of the setting strict. See State.MinStandbys.
+const StrictAuto = "auto"
+
+// strictAutoProtocol is the protocol version from which the default of strict differs from false.
+const strictAutoProtocol = 4
+
+// MinStandbys returns the number of standbys below which the given primary of a group must not lower the number that
+// its commits wait for. That is synchronous_node_count with strict=true, and 0 with strict=false.
+//
+// By default it is 1 if the primary has two standbys that could be synchronous, so that the loss of one standby stops
+// nothing. That minimum only keeps a synchronous set from becoming empty. A group that is new, restored or upgraded
+// therefore opens without a standby, and has the minimum from its first synchronous standby on.
+func (s *State) MinStandbys(g Group, primary NodeID) int {
+	switch {
+	case g.IsStrict():
+		return g.RequiredStandbys()
+	case g.StrictOff || g.Mode == Off || g.Sync.Unknown || g.Sync.Target().K == 0:
+		return 0
+	case s.Cluster.ActiveProtocol < strictAutoProtocol || !s.Cluster.Takeover.Stage.ManagesAllServers():
+		return 0
+	case s.CountPossibleSyncStandbys(g.ID, primary, "") < 2:
+		return 0
+	}
+	return 1
+}
+
+// NeedsStandby reports whether the commits of the group's lease holder wait if no standby is left.
+func (s *State) NeedsStandby(g Group) bool { return s.MinStandbys(g, g.Lease.Holder) > 0 }
+
+// CountPossibleSyncStandbys counts the members that could be synchronous standbys of the given primary, apart from the
+// member except. Members that are down or stopped count. A new member counts once its first clone has reported WAL.
+func (s *State) CountPossibleSyncStandbys(g GroupID, primary, except NodeID) (count int) {
+	for _, n := range s.Members(g) {
+		n.Tags.NoSync = n.Tags.NoSync && !n.IsNoSyncForStop
+		if n.ID != primary && n.ID != except && !s.EffectiveTags(n).NoSync && n.Report.Flushed.LSN != 0 {
+			count++
+		}
+	}
+	return count
+}
+
+// strictValue returns the parser and formatter of the setting strict.
+func strictValue(g *Group) settingValue {
+	return settingValue{
+		Get: func() string {
+			if !g.Strict && !g.StrictOff {
+				return StrictAuto
+			}
+			return strconv.FormatBool(g.Strict)
+		},
+		set: func(text string) error {
+			isOn, err := strconv.ParseBool(text)
+			if err != nil && text != StrictAuto {
+				return mustBe(false, text, "auto, true or false")
+			}
+			g.Strict = isOn
+			g.StrictOff = !isOn && text != StrictAuto
+			return nil
+		},
+	}
+}
