@@ -21,7 +21,7 @@ type Protection struct {
 func ProtectionOf(s *fsm.State, id fsm.GroupID) (p Protection) {
 	g := s.Groups[id]
 	if g.Mode != fsm.Off {
-		p.Configured = min(g.RequiredStandbys(), len(s.SyncCandidates(id, g.LastHolder)))
+		p.Configured = min(g.RequiredStandbys(), s.CountPossibleSyncStandbys(id, g.LastHolder, ""))
 	}
 	if g.IsSyncEstablished() {
 		p.Confirmed = p.Configured

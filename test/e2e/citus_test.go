@@ -15,7 +15,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
-	"matriarch/citus"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
@@ -65,9 +64,9 @@ func waitStatusCheck(c *cluster.Cluster, from *cluster.Node, code int, text stri
 }
 
 // waitMetadataInSync waits until `citus status --check` succeeds, and returns its result.
-func waitMetadataInSync(c *cluster.Cluster, from *cluster.Node, args ...string) []citus.DatabaseStatus {
+func waitMetadataInSync(c *cluster.Cluster, from *cluster.Node, args ...string) []view.CitusStatus {
 	c.T.Helper()
-	var out []citus.DatabaseStatus
+	var out []view.CitusStatus
 	c.Eventually("the Citus metadata is in sync", func() error {
 		r := from.CLI(append([]string{"--output", "json", "citus", "status", "--check"}, args...)...)
 		if r.Code != 0 {
