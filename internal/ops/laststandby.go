@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"matriarch/fsm"
+	"matriarch/internal/view"
 )
 
 // checkNotLastStandby returns an error if commits would wait while the server of n is down, because n is the only
@@ -14,15 +15,17 @@ func (r *Runner) checkNotLastStandby(ctx context.Context, s *fsm.State, n fsm.No
 	if g.IsStrict() || !g.IsOpen() || !s.NeedsStandby(g) || !g.Sync.Has(n.ID) {
 		return nil
 	}
-	// The cluster state keeps the last report of a node that is down, so each node is asked.
-	isStreaming := func(id fsm.NodeID) bool {
-		self := r.fetchSelf(ctx, s.Nodes[id])
-		return self != nil && self.Report.StreamsIn(g.Epoch)
+	primary := r.fetchSelf(ctx, s.Nodes[g.Lease.Holder])
+	if primary == nil || primary.Report.Conditions.Has(fsm.StandbysAbsent) { // Commits may need this repair.
+		return nil
 	}
-	isOtherStreaming := func(id fsm.NodeID) bool { return id != n.ID && isStreaming(id) }
-	areCommitsWaiting := s.Nodes[g.Lease.Holder].Report.Conditions.Has(fsm.StandbysAbsent) // n may need the repair.
-	if areCommitsWaiting || !isStreaming(n.ID) ||
-		slices.ContainsFunc(s.SyncCandidates(g.ID, g.Lease.Holder), isOtherStreaming) {
+	isStreaming := func(id fsm.NodeID) bool {
+		return slices.ContainsFunc(primary.Postgres.Senders, func(s view.Sender) bool {
+			return s.Node == id && s.Streaming
+		})
+	}
+	others := Subtract(s.SyncCandidates(g.ID, g.Lease.Holder), []fsm.NodeID{n.ID})
+	if !isStreaming(n.ID) || slices.ContainsFunc(others, isStreaming) {
 		return nil
 	}
 	return refuseLastStandby(s, n)

@@ -80,7 +80,13 @@ func TestModes(t *testing.T) {
 	c.Run("a group of three waits for either standby by default", func(t *testing.T) {
 		p := c.WaitPrimary(1)
 		first, last := others(workers, p)[0], others(workers, p)[1]
-		first.Stop()
+		first.PowerOff()
+		c.WaitState("only one standby is synchronous", func(st view.Status) error {
+			if st.State.Groups[1].Sync.Has(first.ID()) {
+				return errors.New("not yet")
+			}
+			return nil
+		})
 		trio.WaitAck()
 		wantRefusal(t, p.CLI("restart", "--yes", "--node", last.Name), "no other standby can acknowledge")
 		wantRefusal(t, p.CLI("reinit", "--yes", last.Name), "no other standby can acknowledge")
