@@ -24,8 +24,11 @@ func (r *Runner) checkNotLastStandby(ctx context.Context, s *fsm.State, n fsm.No
 			return s.Node == id && s.Streaming
 		})
 	}
+	canTakeOver := func(id fsm.NodeID) bool { // A cascading standby connects to the primary when commits need it.
+		return isStreaming(id) || s.Nodes[id].Report.Cascades && r.fetchSelf(ctx, s.Nodes[id]) != nil
+	}
 	others := Subtract(s.SyncCandidates(g.ID, g.Lease.Holder), []fsm.NodeID{n.ID})
-	if !isStreaming(n.ID) || slices.ContainsFunc(others, isStreaming) {
+	if !isStreaming(n.ID) || slices.ContainsFunc(others, canTakeOver) {
 		return nil
 	}
 	return refuseLastStandby(s, n)
