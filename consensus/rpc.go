@@ -66,6 +66,7 @@ func (n *Node) register() {
 			return lease.KeepaliveAnswer{}, rpc.Refusef("node %s cannot send a keepalive on behalf of node %s",
 				from.NodeID, k.Node)
 		}
+		transport.WatchCaller(ctx)
 		t, err := n.currentLeaderTerm()
 		if err != nil {
 			return lease.KeepaliveAnswer{}, err

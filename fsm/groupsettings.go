@@ -64,9 +64,9 @@ func (c GroupSet) apply(e transition) Result {
 	if err := c.SetValues(&g); err != nil {
 		return refuse("%v", err)
 	}
-	if active := e.Cluster.ActiveProtocol; active < strictAutoProtocol {
+	if active := e.Cluster.ActiveProtocol; active < StrictAutoProtocol {
 		if c.Values["strict"] == StrictAuto {
-			return (&ProtocolError{"strict=auto", strictAutoProtocol, active}).Refusal()
+			return (&ProtocolError{"strict=auto", StrictAutoProtocol, active}).Refusal()
 		}
 		g.StrictOff = false // Under this protocol, false only restores the default.
 	}
@@ -91,6 +91,9 @@ func (c GroupSet) apply(e transition) Result {
 	}
 	if _, setsStrict := c.Values["strict"]; setsStrict {
 		g.StrictPending = false
+	}
+	if c.Values["strict"] == StrictAuto {
+		g = e.applyStrictAuto(g)
 	}
 	for key := range c.Values {
 		e.recordAuthor(GroupKey(c.Group, key), c.By)

@@ -86,6 +86,9 @@ func (n *ProtocolError) Refusal() Result {
 // command that is too new, it returns a *ProtocolError. ProtocolSet is exempt, because it raises the version. If
 // activeVersion is 0, the cluster is not bootstrapped yet, and every command is allowed.
 func AdaptToProtocol(c Command, activeVersion int) (Command, error) {
+	if activeVersion != 0 && activeVersion < StrictAutoProtocol {
+		c = withoutStrictAuto(c)
+	}
 	if activeVersion == 0 || RequiredProtocol(c) <= activeVersion {
 		return c, nil
 	}

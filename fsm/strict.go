@@ -5,8 +5,8 @@ import "strconv"
 // StrictAuto is the default of the setting strict. See State.MinStandbys.
 const StrictAuto = "auto"
 
-// strictAutoProtocol is the protocol version from which the default of strict differs from false.
-const strictAutoProtocol = 4
+// StrictAutoProtocol is the protocol version from which the default of strict differs from false.
+const StrictAutoProtocol = 4
 
 // MinStandbys returns the number of standbys below which the given primary of a group must not lower the number that
 // its commits wait for. That is synchronous_node_count with strict=true, and 0 with strict=false.
@@ -18,14 +18,40 @@ func (s *State) MinStandbys(g Group, primary NodeID) int {
 	switch {
 	case g.IsStrict():
 		return g.RequiredStandbys()
-	case g.StrictOff || g.Mode == Off || g.Sync.Unknown || g.Sync.Target().K == 0:
+	case g.StrictOff || g.Mode == Off || g.Sync.Unknown || g.Sync.Target().K == 0 && !g.AwaitsStandby:
 		return 0
-	case s.Cluster.ActiveProtocol < strictAutoProtocol || !s.Cluster.Takeover.Stage.ManagesAllServers():
+	case s.Cluster.ActiveProtocol < StrictAutoProtocol || !s.Cluster.Takeover.Stage.ManagesAllServers():
 		return 0
 	case s.CountPossibleSyncStandbys(g.ID, primary, "") < 2:
 		return 0
 	}
 	return 1
+}
+
+// applyStrictAuto makes the default of strict take effect at once for a primary that commits alone, although it has two
+// standbys. Its commits then wait, as they would have under that default.
+func (s *State) applyStrictAuto(g Group) Group {
+	g.AwaitsStandby = !g.Strict && !g.StrictOff && g.Mode != Off && g.IsSyncEstablished() && g.Sync.Target().K == 0 &&
+		s.CountPossibleSyncStandbys(g.ID, g.Lease.Holder, "") >= 2
+	return g
+}
+
+// withoutStrictAuto returns the command with strict=false in place of strict=auto. Before StrictAutoProtocol, that is
+// how every node restores the default.
+func withoutStrictAuto(c Command) Command {
+	switch c := c.(type) {
+	case GroupSet:
+		if c.Values["strict"] == StrictAuto {
+			c.Values = cloneWith(c.Values, "strict", "false")
+		}
+		return c
+	case ConfigChange:
+		if c.Group != nil {
+			c.Group = new(withoutStrictAuto(*c.Group).(GroupSet))
+		}
+		return c
+	}
+	return c
 }
 
 // NeedsStandby reports whether the commits of the group's lease holder wait if no standby is left.

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -65,11 +66,19 @@ func TestGroupOfThreeCommitsAloneOnlyOnRequest(t *testing.T) {
 	_, res = applyAll(t, newGroupOfThree(t), strict("false"), strict("auto"), alone)
 	require.False(t, res.OK)
 
+	degraded, _ := applyAll(t, newGroupOfThree(t), strict("false"), alone)
+	require.False(t, degraded.NeedsStandby(degraded.Groups[0]))
+	degraded, _ = applyAll(t, degraded, strict("auto"))
+	require.True(t, degraded.NeedsStandby(degraded.Groups[0]), "the override was taken back")
+
 	// A node of protocol 3 stores false as the default, and refuses auto.
 	s := newGroupOfThree(t)
 	s.Cluster.ActiveProtocol = 3
 	_, res = applyAll(t, s, strict("auto"))
 	require.Contains(t, res.Reason, "upgrade finish")
+	res, err := s.Simulate(time.Now(), strict("true"), ConfigChange{Group: new(strict("auto"))})
+	require.NoError(t, err)
+	require.True(t, res.OK, "the proposer sends false instead: %s", res.Reason)
 	s, _ = applyAll(t, s, strict("false"), ProtocolSet{4})
 	require.True(t, s.NeedsStandby(s.Groups[0]))
 }

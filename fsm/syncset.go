@@ -219,6 +219,7 @@ func (c SyncConfirm) apply(e transition) Result {
 	if !opened {
 		openToClients(e, &g, CauseFirstCommit)
 	}
+	g.AwaitsStandby = g.AwaitsStandby && c.SyncSet.K == 0
 	inheritStrict(e, &g)
 	return e.store(g)
 }

@@ -1,13 +1,15 @@
 package transport
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net"
+	"sync/atomic"
 	"time"
 )
 
-// FindDeath returns when a process of the given node last died while it was connected to this port, or the zero time.
+// FindDeath returns when the agent of the given node last died while it was connected to this port, or the zero time.
 //
 // A running process ends a TLS connection with an alert. Only the kernel that cleans up after a process ends it with a
 // bare FIN. A firewall can imitate a closed port or a reset, but not that.
@@ -23,19 +25,32 @@ func (m *Mux) recordDeath(nodeID string) {
 	m.deaths[nodeID] = time.Now()
 }
 
-// finWatcher is the connection below TLS, which is not read after the peer's closing alert. It calls onFIN if the peer
-// has sent data since onFIN was set, and has then closed the connection without that alert.
+// WatchCaller makes FindDeath consider the connection of the RPC that is being handled. The caller must be a node's
+// agent, because other programs, such as the command line, use the node's certificate too. Raft's connections always
+// count.
+func WatchCaller(ctx context.Context) {
+	if c, ok := connOf(ctx).(*conn); ok {
+		c.watcher.isAgent.Store(true)
+	}
+}
+
+// finWatcher is the connection below TLS, which is not read after the peer's closing alert. It calls onDeath if an
+// agent closes the connection without that alert.
 type finWatcher struct {
 	net.Conn
-	onFIN   func()
-	wasUsed bool // A client that gives up before it has read the welcome sends no alert either.
+	onDeath func()
+	isAgent atomic.Bool
+	// isRaft makes the first data set isAgent. A client that gives up during the handshake sends no alert either.
+	isRaft bool
 }
 
 func (w *finWatcher) Read(p []byte) (int, error) {
 	n, err := w.Conn.Read(p)
-	w.wasUsed = w.wasUsed || n > 0 && w.onFIN != nil
-	if w.wasUsed && errors.Is(err, io.EOF) {
-		w.onFIN()
+	if n > 0 && w.isRaft {
+		w.isAgent.Store(true)
+	}
+	if errors.Is(err, io.EOF) && w.isAgent.Load() {
+		w.onDeath()
 	}
 	return n, err
 }

@@ -227,8 +227,8 @@ func (m *Mux) handshake(raw net.Conn) (*conn, Kind, error) {
 		return nil, "", err
 	}
 	a := &admission{id: m.cfg.Identity, tokens: m.cfg.Tokens}
-	watched := &finWatcher{Conn: raw}
-	budgeted := &limit.BudgetConn{Conn: watched}
+	watcher := &finWatcher{Conn: raw, onDeath: func() { m.recordDeath(a.peer.NodeID) }}
+	budgeted := &limit.BudgetConn{Conn: watcher}
 	budgeted.SetBudget(maxHandshakeBytes)
 	t := tls.Server(budgeted, a.tlsConfig())
 	if err := t.Handshake(); err != nil {
@@ -242,7 +242,7 @@ func (m *Mux) handshake(raw net.Conn) (*conn, Kind, error) {
 		answerIncarnation(t, other.local)
 		return nil, a.kind, other
 	}
-	c := &conn{Conn: t, raw: raw, peer: a.peer, kind: a.kind, authenticated: a.kind != KindJoin}
+	c := &conn{Conn: t, raw: raw, watcher: watcher, peer: a.peer, kind: a.kind, authenticated: a.kind != KindJoin}
 	if err := m.admit(c, a.kind); err != nil {
 		writeRefusal(t, err.Error())
 		return c, a.kind, fmt.Errorf("%s: %w", a.peer, err)
@@ -251,9 +251,7 @@ func (m *Mux) handshake(raw net.Conn) (*conn, Kind, error) {
 		return c, a.kind, err
 	}
 	budgeted.SetBudget(math.MaxInt64)
-	if a.kind == KindRaft || a.kind == KindRPC && c.peer.NodeID != "" {
-		watched.onFIN = func() { m.recordDeath(c.peer.NodeID) }
-	}
+	watcher.isRaft = a.kind == KindRaft
 	return c, a.kind, raw.SetDeadline(time.Time{})
 }
 
@@ -373,6 +371,7 @@ func (l *kindListener) Addr() net.Addr { return l.mux.Addr() }
 type conn struct {
 	*tls.Conn
 	raw           net.Conn
+	watcher       *finWatcher // nil on the side that has dialed
 	peer          Peer
 	kind          Kind
 	authenticated bool   // false for join, where the client has no certificate

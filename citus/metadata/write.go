@@ -186,8 +186,7 @@ func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
 		queue(b, what, expectOneRow, there, s.NodeID, s.To.Host, s.To.Port)
 	case plan.CopyRow:
 		const insert = `INSERT INTO pg_dist_node (nodeid, groupid, nodename, nodeport, noderack, noderole, nodecluster,
-			isactive,
-			hasmetadata, metadatasynced, shouldhaveshards) 
+			isactive, hasmetadata, metadatasynced, shouldhaveshards)
 			VALUES ($1::int, $2::int, $3, $4::int, $5, $6::noderole, $7::name, $8, $9, $10, $11)`
 		r := s.Row
 		queue(b, what, expectOneRow, insert, r.NodeID, int(r.Group), r.Addr.Host, r.Addr.Port, r.Rack,
@@ -222,8 +221,7 @@ func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
 		queue(b, what, nil, "SELECT citus_activate_node($1, $2::int)", s.Row.Addr.Host, s.Row.Addr.Port)
 	case plan.FixRow:
 		const fix = `UPDATE pg_dist_node SET groupid = $4::int, noderole = $5::noderole, nodecluster = $6::name,
-			isactive = $7,
-			hasmetadata = $8, metadatasynced = $9
+			isactive = $7, hasmetadata = $8, metadatasynced = $9
 			WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
 		r := s.Row
 		queue(b, what, expectOneRow, fix, r.NodeID, r.Addr.Host, r.Addr.Port,

@@ -62,7 +62,7 @@ groups:
         annotations:
           summary: "Commits in {{ $labels.scope }}
             {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} are waiting for a synchronous standby"
-          description: "Strict synchronous mode is on, and too few standbys are streaming."
+          description: "Too few standbys are streaming, and the primary must not commit without them."
           next: "bring a standby back, or: matriarch config set strict=false
             (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook commits-wait

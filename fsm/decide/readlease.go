@@ -29,7 +29,7 @@ const (
 func ReadLeaseTTL(s fsm.Settings) time.Duration { return s.ToleratedSilence() + silenceMargin }
 
 // ReadLeaseRenewalThreshold returns the remaining time at which a primary asks its standbys to renew its read lease.
-// The Raft leader has then left a keepalive unanswered.
+// The Raft leader has then left a keepalive unanswered, or the primary is the leader and grants itself less.
 func ReadLeaseRenewalThreshold(s fsm.Settings) time.Duration { return ReadLeaseTTL(s) * 3 / 5 }
 
 // ReadLeaseRequest is a primary's request that a standby renew its read lease.
@@ -43,8 +43,6 @@ type ReadLeaseView struct {
 	State    *fsm.State
 	Group    fsm.Group
 	Sentinel Sentinel
-	// StateIsFresh is the field of View with that name.
-	StateIsFresh bool
 	// LeaderLease is the group's lease in the Raft leader's last answer. It is newer than State if a disk hangs.
 	LeaderLease  fsm.Lease
 	StoppedEpoch fsm.Epoch     // StoppedEpoch is the last epoch with the action Stop.
@@ -82,9 +80,9 @@ var ReadLeaseRules = []Rule[ReadLeaseView, ReadLeaseAction]{
 		When: func(v ReadLeaseView) bool { return v.Left > ReadLeaseRenewalThreshold(v.State.Cluster.Settings) },
 	},
 	{
-		ID: "Q40", Name: "the agent has just started",
-		Why:  "the local cluster state may not list the synchronous standbys yet, so the server stays as it was found",
-		When: func(v ReadLeaseView) bool { return !v.StateIsFresh },
+		ID: "Q40", Name: "the agent is reading the cluster state",
+		Why:  "the synchronous standbys are not known yet, so the server stays as it was found",
+		When: func(v ReadLeaseView) bool { return v.Group.Epoch != v.Sentinel.Epoch },
 		Then: func(v ReadLeaseView) (ReadLeaseAction, fsm.Reason) {
 			return ReadLeaseAction{Suspend: v.IsSuspended && v.Left <= 0}, fsm.Reason{}
 		},

@@ -30,9 +30,9 @@ func TestReadLease(t *testing.T) {
 		"no early failover": {func(v *ReadLeaseView) { v.Group.EarlyFailoverOff = true }, serve},
 		"paused":            {func(v *ReadLeaseView) { v.Group.AutoFailoverOff = true }, suspend},
 		"older standbys":    {func(v *ReadLeaseView) { v.State.Cluster.ActiveProtocol = 3 }, serve},
-		"a new agent":       {func(v *ReadLeaseView) { v.StateIsFresh = false }, serve},
+		"a new agent":       {func(v *ReadLeaseView) { v.Group = fsm.Group{} }, serve},
 		"a new agent finds it suspended": {
-			func(v *ReadLeaseView) { v.StateIsFresh, v.IsSuspended = false, true }, ReadLeaseAction{Suspend: true},
+			func(v *ReadLeaseView) { v.Group, v.IsSuspended = fsm.Group{}, true }, ReadLeaseAction{Suspend: true},
 		},
 		"revoked in the state":  {func(v *ReadLeaseView) { v.Group.Lease, v.Left = revoked, time.Minute }, stop},
 		"revoked in the answer": {func(v *ReadLeaseView) { v.LeaderLease, v.Left = revoked, time.Minute }, stop},
@@ -44,7 +44,7 @@ func TestReadLease(t *testing.T) {
 		s := newState()
 		s.Cluster.ActiveProtocol = fsm.Protocol
 		v := ReadLeaseView{
-			State: s, Group: s.Groups[0], StateIsFresh: true, Sentinel: Sentinel{Primary: true, Epoch: ep(1)},
+			State: s, Group: s.Groups[0], Sentinel: Sentinel{Primary: true, Epoch: ep(1)},
 		}
 		v.Group.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c")}
 		x.change(&v)

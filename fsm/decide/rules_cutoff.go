@@ -65,7 +65,7 @@ func (f GroupFacts) hasLostStandbys() bool {
 // isAbsenceTracked reports whether a group's primary must not commit alone, and all nodes know the condition and the
 // reason that describe the absence of its standbys.
 func isAbsenceTracked(s *fsm.State, g fsm.Group) bool {
-	return s.Cluster.ActiveProtocol >= 4 && s.NeedsStandby(g)
+	return s.Cluster.ActiveProtocol >= fsm.StrictAutoProtocol && s.NeedsStandby(g)
 }
 
 // runningStandbys returns the live standbys whose PostgreSQL answers, and which may be synchronous.

@@ -120,8 +120,8 @@ func (f GroupFacts) knownHolderSilence() time.Duration {
 
 // isSilentForTooLong reports whether the group has waited long enough for a sign of life from its primary. A host that
 // does not answer may only be paused, and gets the time in tolerated_silence. A closed port and a dead agent show
-// that the server is down, so the wait is short. It is shortest if every standby agrees, and the primary is not expected
-// to restart. A closed port alone may be a firewall in front of a running primary.
+// that the server is down, so the wait is short. It is shortest if every standby agrees, and the primary is not
+// expected to restart. A closed port alone may be a firewall in front of a running primary.
 func (f GroupFacts) isSilentForTooLong() bool {
 	silence := f.knownHolderSilence()
 	switch {

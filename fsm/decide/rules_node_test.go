@@ -482,8 +482,10 @@ var nodeExamples = []nodeExample{
 		"R205", standby(group(grantedB), group(electedAt(190)), detached, freshState), nil,
 	},
 	{"suspended", "R121", primary(func(v *View) { v.IsSuspended, v.PG = true, Postgres{} }), nil},
-	{"suspended until the lease ends", "R110", primary(func(v *View) { v.IsSuspended, v.LeaseLeft = true, 0 }),
-		Fence{Late: true}},
+	{
+		"suspended until the lease ends", "R110", primary(func(v *View) { v.IsSuspended, v.LeaseLeft = true, 0 }),
+		Fence{Late: true},
+	},
 	{"a job is running", "R120", standby(func(v *View) { v.Job = "cloning" }), nil},
 	{"removed", "R122", standby(func(v *View) {
 		s := newState()

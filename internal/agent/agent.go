@@ -191,7 +191,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.control.presence.update(nil)
 	a.pledge.syncWithStore(a.clock, a.store)
 	a.awaitSentinel(ctx)
-	a.isSuspended.Store(a.sentinel.status().Primary && a.sentinel.IsPostmasterFrozen())
+	a.reads.adoptServer()
 	wg.Go(func() {
 		a.renewer.run(ctx)
 		a.renewer.renewBeforeExit(context.WithoutCancel(ctx))

@@ -31,6 +31,18 @@ type readLeaseKeeper struct {
 	stoppedEpoch fsm.Epoch   // the last epoch whose primary was suspended for good
 }
 
+// adoptServer begins with the server as an earlier agent has left it. A primary that runs gets one TTL, in which this
+// agent can reach the other nodes.
+func (k *readLeaseKeeper) adoptServer() {
+	switch status := k.sentinel.status(); {
+	case !status.Primary:
+	case k.sentinel.IsPostmasterFrozen():
+		k.isSuspended.Store(true)
+	default:
+		k.renew(status.Epoch, k.clock(), decide.ReadLeaseTTL(k.control.State().Cluster.Settings))
+	}
+}
+
 // run enforces the read lease until ctx ends. A suspended server stays suspended then, and the next agent continues it.
 func (k *readLeaseKeeper) run(ctx context.Context) {
 	var requests sync.WaitGroup
@@ -59,7 +71,6 @@ func (k *readLeaseKeeper) observe() decide.ReadLeaseView {
 	s, status, now := k.control.State(), k.sentinel.status(), k.clock()
 	v := decide.ReadLeaseView{
 		State: s, Group: k.control.group(s), Sentinel: status, IsSuspended: k.isSuspended.Load(),
-		StateIsFresh: k.lease.isConfirmed(k.sentinel.Instance(), status.Epoch, s.Index),
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -90,12 +90,26 @@ func TestNewAgentContinuesSuspendedPrimary(t *testing.T) {
 		asSyncPrimary(1)(b)
 		b.isFrozen.Store(true)
 		b.leaderSilent = true
+		b.hooks["read-lease-b"], b.hooks["read-lease-c"] = hang, hang
 	}, func(b *fixture) {
 		time.Sleep(2 * time.Second)
 		require.True(b.t, b.isFrozen.Load(), "the server was continued without a read lease")
 		b.setLeaderSilent(false)
 		time.Sleep(2 * time.Second)
 		require.False(b.t, b.isFrozen.Load())
+	})
+}
+
+func TestNewAgentSuspendsPrimaryThatIsCutOff(t *testing.T) {
+	withAgent(t, "a", func(b *fixture) {
+		asSyncPrimary(1)(b)
+		b.leaderSilent = true
+		b.hooks["read-lease-b"], b.hooks["read-lease-c"] = hang, hang
+	}, func(b *fixture) {
+		time.Sleep(2 * time.Second)
+		require.False(b.t, b.isFrozen.Load(), "the agent had no time to reach the other nodes")
+		time.Sleep(time.Second)
+		require.True(b.t, b.isFrozen.Load())
 	})
 }
 

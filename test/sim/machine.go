@@ -347,7 +347,8 @@ func (c control) Keepalive(ctx context.Context, b lease.Keepalive) (lease.Keepal
 	c.p.gate.pass()
 	defer c.p.gate.pass()
 	if impostor := c.p.m.impostor.Load(); impostor != nil {
-		b = impostor.replaceKeepalive(b)
+		_, _ = c.p.node.Keepalive(ctx, impostor.replaceKeepalive(b))
+		return lease.KeepaliveAnswer{}, errors.New("the answer went to the copy of this host")
 	}
 	b = c.p.mutateKeepalive(b)
 	a, err := c.p.node.Keepalive(ctx, b)

@@ -38,7 +38,7 @@ func (c sentinelClient) SuspendServer() error {
 		if !p.suspendedByAgent {
 			p.w.group(p.m.group).suspensions++
 		}
-		p.suspendedByAgent = !p.w.isRemoved(ruleSuspension)
+		p.suspendedByAgent = !p.w.isRemoved(ruleSuspension) && !p.w.isRemoved(ruleRevoke)
 	})
 }
 
@@ -66,8 +66,7 @@ func (c sentinelClient) signalServer(change func(*proc)) error {
 }
 
 // enforcesReadLease reports whether the machine meets the assumption of the read lease: its agent runs, and has not
-// just been started or thawed. A new agent leaves the server to the lease until it has reached a Raft leader. The mutex
-// is held.
+// just been started or thawed. The mutex is held.
 func (m *machine) enforcesReadLease() bool {
 	p := m.agent
 	if p == nil || p.ctx.Err() != nil || m.sentinel.dead {

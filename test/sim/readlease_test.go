@@ -11,7 +11,6 @@ import (
 // eagerReaders lets a group fail over early while its readers query often, and stay with a server that is slow.
 func eagerReaders(w *World) {
 	earlyFailoverWithDefaultTTL(w)
-	w.answersProbes = true
 	w.readInterval, w.instantPromotion, w.isCheckpointerIdle = 20*time.Millisecond, true, true
 }
 

@@ -281,8 +281,6 @@ func (p *proc) serve(c net.Conn) {
 	switch {
 	case stopping:
 		_ = p.w.send(c, refusal{errStopping.Error()})
-	case h.kind == "probe" && p.w.answersProbes:
-		_ = p.w.send(c, result{})
 	case phase == decide.Closed || phase == "" || (h.kind == "client" && phase != decide.Open):
 		_ = p.w.send(c, refusal{"no pg_hba.conf entry"})
 	case h.kind == "replication" || h.kind == "cascade":

@@ -29,9 +29,6 @@ type World struct {
 	mu sync.Mutex
 	// Failover may precede lease expiry, so an isolated primary may accept unacknowledged writes and serve stale reads.
 	earlyFailover bool
-	// answersProbes makes an open server answer the probes of its port. Without it, a silent agent causes an early
-	// failover of a running primary, which is the harder case for safety.
-	answersProbes bool
 	removedRule   rule // the safety rule that a mutation test removes
 	// Data disks hang often.
 	frequentDiskHangs bool
