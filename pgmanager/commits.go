@@ -5,11 +5,14 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/fsm"
 	"matriarch/internal/util/limit"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 )
@@ -19,6 +22,9 @@ import (
 type Commits struct {
 	sessions *host.Sessions
 	queries  limit.Coalescer[commitsResult]
+
+	databases limit.Semaphores // One caller at a time reads the commit records of a database.
+	idle      sync.Map         // maps a database to the *idleSession that has last read them
 }
 
 // NewCommits returns the Commits of the server of the given sessions.
@@ -26,7 +32,7 @@ func NewCommits(sessions *host.Sessions) *Commits { return &Commits{sessions: se
 
 // CommitState is a snapshot of the commits in progress.
 type CommitState struct {
-	AwaitingStandby, WritingWAL []uint32 // process IDs
+	AwaitingStandby, WritingWAL map[uint32]string // the transaction IDs, by process ID
 	IsStandby                   bool
 	// Flushed is the WAL position of the local disk, and Replicated that of the required synchronous standbys.
 	Flushed, Replicated int64
@@ -44,8 +50,9 @@ type commitsResult struct {
 const commitStateSQL = `WITH activity AS MATERIALIZED (
 	SELECT pid, wait_event, backend_xid FROM pg_stat_get_activity(NULL))
 SELECT json_build_object(
-	'AwaitingStandby', ARRAY(SELECT pid FROM activity WHERE wait_event = 'SyncRep'),
-	'WritingWAL', ARRAY(SELECT pid FROM activity WHERE backend_xid IS NOT NULL AND wait_event ILIKE 'wal%'),
+	'AwaitingStandby', (SELECT json_object_agg(pid, backend_xid) FROM activity WHERE wait_event = 'SyncRep'),
+	'WritingWAL', (SELECT json_object_agg(pid, backend_xid) FROM activity
+		WHERE backend_xid IS NOT NULL AND lower(wait_event) IN ('walwrite', 'walsync')),
 	'IsStandby', flushed IS NULL,
 	'Flushed', flushed - '0/0',
 	'Replicated', CASE WHEN names = '' THEN flushed ELSE (
@@ -85,6 +92,48 @@ func (c *Commits) ReadState(ctx context.Context) (CommitState, error) {
 func (c *Commits) ListHidingWarnings(ctx context.Context) ([]uint32, error) {
 	state, err := c.query(ctx, hidingWarningsSQL)
 	return state.HidingWarnings, err
+}
+
+// newestRecordsSQL orders by xmin, because the numbers within the IDs begin anew when the server restarts.
+const newestRecordsSQL = `SELECT json_object_agg(groupid, gid) FROM (
+	SELECT DISTINCT ON (groupid) groupid, gid FROM pg_catalog.pg_dist_transaction
+	WHERE starts_with(gid, $1) AND NOT pg_is_in_recovery() ORDER BY groupid, age(xmin), gid) newest`
+
+type idleSession struct{ conn *pgx.Conn }
+
+// ListNewestRecords returns, for each group, the ID of the newest two-phase commit with the given prefix that Citus has
+// recorded in a database. Its session stays open for a second, which is less than DROP DATABASE waits.
+func (c *Commits) ListNewestRecords(
+	ctx context.Context, database, prefix string,
+) (records map[fsm.GroupID]string, _ error) {
+	release, err := c.databases.Acquire(ctx, database, 1)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	var conn *pgx.Conn
+	if idle, isFound := c.idle.LoadAndDelete(database); isFound {
+		conn = idle.(*idleSession).conn
+	} else if conn, err = c.sessions.ConnectToDatabase(ctx, database, host.Quiet); err != nil {
+		return nil, err
+	}
+	var hasCitus bool
+	err = conn.QueryRow(ctx, "SELECT to_regclass('pg_catalog.pg_dist_transaction') IS NOT NULL").Scan(&hasCitus)
+	if err == nil && hasCitus {
+		err = conn.QueryRow(ctx, newestRecordsSQL, prefix).Scan(&records)
+	}
+	if err != nil {
+		pgxutil.Close(conn)
+		return nil, err
+	}
+	idle := &idleSession{conn}
+	c.idle.Store(database, idle)
+	time.AfterFunc(time.Second, func() {
+		if c.idle.CompareAndDelete(database, idle) {
+			pgxutil.Close(conn)
+		}
+	})
+	return records, nil
 }
 
 // AwaitReplication waits until no prepared transaction's ID has the given prefix, and the synchronous standbys have all

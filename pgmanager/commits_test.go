@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/pgtest"
@@ -35,7 +36,7 @@ func TestCommitsAreConfirmedOnlyWhenReplicated(t *testing.T) {
 	require.NoError(t, err)
 	defer client.PgConn().Conn().Close()
 	client.PgConn().Exec(n.Ctx(), "SET synchronous_commit = on; CREATE TABLE public.orders ()")
-	for state := (pgmanager.CommitState{}); !slices.Contains(state.AwaitingStandby, client.PgConn().PID()); {
+	for state := (pgmanager.CommitState{}); state.AwaitingStandby[client.PgConn().PID()] == ""; {
 		state, err = commits.ReadState(n.Ctx())
 		require.NoError(t, err)
 	}
@@ -55,4 +56,22 @@ func TestCommitsAreConfirmedOnlyWhenReplicated(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, c.isHidden, slices.Contains(hiding, client.PgConn().PID()), c.sql)
 	}
+}
+
+func TestNewestCommitRecordOfEachGroupIsListed(t *testing.T) {
+	n := pgtest.Primary(t)
+	commits := pgmanager.NewCommits(n.Sessions)
+	expect := func(want map[fsm.GroupID]string) {
+		t.Helper()
+		records, err := commits.ListNewestRecords(n.Ctx(), "postgres", "citus_0_1_")
+		require.NoError(t, err)
+		require.Equal(t, want, records)
+	}
+	expect(nil)
+	n.SQL(`CREATE TABLE public.pg_dist_transaction (groupid int, gid text);
+		SET LOCAL allow_system_table_mods = on; ALTER TABLE public.pg_dist_transaction SET SCHEMA pg_catalog`)
+	expect(nil)
+	n.SQL("INSERT INTO pg_dist_transaction VALUES (1, 'citus_0_1_9_0'), (2, 'citus_0_1_9_1')")
+	n.SQL("INSERT INTO pg_dist_transaction VALUES (1, 'citus_0_1_2_0'), (3, 'citus_0_11_3_0')")
+	expect(map[fsm.GroupID]string{1: "citus_0_1_2_0", 2: "citus_0_1_9_1"})
 }

@@ -59,10 +59,23 @@ type BackendQuestion struct {
 	Group        fsm.GroupID      `json:"group"`
 	PID          uint32           `json:"pid"`
 	MayBeStandby bool             `json:"may_be_standby,omitempty"` // The client uses the port for readers.
+	Database     []byte           `json:"database,omitempty"`       // for AskSecondPhase
+	// Participant directs AskReplicated to the primary of that group, instead of the backend's node.
+	Participant *fsm.GroupID `json:"participant,omitempty"`
+	// Timeout is how long the proxy will wait for the answer.
+	Timeout time.Duration `json:"timeout,omitempty"`
+}
+
+// BackendReply is an agent's reply to a BackendQuestion.
+type BackendReply struct {
+	session.Reply
+	// CommitRecords accompanies the answer to AskSecondPhase, which the proxy completes by asking these groups. It has
+	// the ID of the backend's newest two-phase commit on each group.
+	CommitRecords map[fsm.GroupID]string `json:"commit_records,omitempty"`
 }
 
 // AskAboutBackend asks a server's node whether a client's backend may be cancelled, or has really committed.
-var AskAboutBackend = rpc.Declare(rpc.Call[BackendQuestion, session.Answer]{
+var AskAboutBackend = rpc.Declare(rpc.Call[BackendQuestion, BackendReply]{
 	Name: "ask_about_backend", Timeout: time.Minute,
 	Purpose: "ask about the commit of a proxy's client", Allowed: rpc.DatabaseNode,
 })

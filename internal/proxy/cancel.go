@@ -2,13 +2,16 @@ package proxy
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/binary"
-	"errors"
 	"io"
+	"net"
 	"regexp"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/proxy/session"
 )
 
@@ -24,24 +27,62 @@ const (
 // hidesWarnings matches a startup packet that suppresses warnings, by a parameter of its own or within "options".
 var hidesWarnings = regexp.MustCompile(`(?i)client.min.messages.(error|fatal|panic)`)
 
-// newAgent returns the means to ask about the backends of a server.
-func (l *listener) newAgent(t Target) session.Agent {
-	return func(ctx context.Context, q session.Question, pid uint32) session.Answer {
-		return l.source.AskAboutBackend(ctx,
-			BackendQuestion{Question: q, Node: t.Node, Group: t.Group, PID: pid, MayBeStandby: t.Epoch.IsZero()})
+// newAgent returns the means to ask about one backend of a server.
+func newAgent(source Source, t Target, database string) session.Agent {
+	var confirmed map[fsm.GroupID]string // Only one goroutine asks AskSecondPhase.
+	return func(ctx context.Context, question session.Question, pid uint32) session.Reply {
+		q := BackendQuestion{
+			Question: question, Node: t.Node, Group: t.Group, PID: pid, MayBeStandby: t.Epoch.IsZero(),
+			Database: []byte(database),
+		}
+		reply := source.AskAboutBackend(ctx, q)
+		if question != session.AskSecondPhase || reply.Answer != session.IsConfirmed {
+			return reply.Reply
+		}
+		var calls sync.WaitGroup
+		var isInDoubt atomic.Bool
+		for group, id := range reply.CommitRecords {
+			if confirmed[group] == id {
+				continue
+			}
+			q := BackendQuestion{Question: session.AskReplicated, Group: t.Group, PID: pid, Participant: &group}
+			calls.Go(func() {
+				if source.AskAboutBackend(ctx, q).Answer == session.NoAnswer {
+					isInDoubt.Store(true)
+				}
+			})
+		}
+		calls.Wait()
+		if isInDoubt.Load() {
+			return session.Reply{}
+		}
+		confirmed = reply.CommitRecords
+		return reply.Reply
 	}
 }
 
-// acceptCancels lets cancel requests find a session until end is called. The route is nil if the session's login cannot
-// be repeated.
+// cancelTarget is a session or its remnant. The route is nil if the session's login cannot be repeated.
+type cancelTarget struct {
+	session *session.Session
+	route   session.Route
+}
+
+// acceptCancels lets cancel requests find a session until end is called. The index is a hash of the session's key, so
+// that the duration of a lookup reveals nothing about the secret.
 func (l *listener) acceptCancels(s *session.Session, route session.Route) (end func()) {
-	l.cancellable.Store(s, route)
+	var hash [sha256.Size]byte
+	s.OnCancelKey = func(key []byte) {
+		hash = sha256.Sum256(key)
+		l.cancellable.Store(hash, cancelTarget{s, route})
+	}
 	return func() {
-		if remnant := s.Remnant(); remnant != nil {
-			l.cancellable.Store(remnant, nil)
-			time.AfterFunc(remnantLifetime, func() { l.cancellable.Delete(remnant) })
+		left := cancelTarget{session: s.Remnant()}
+		if left.session == nil {
+			l.cancellable.Delete(hash)
+		} else if _, hasKey := l.cancellable.Load(hash); hasKey {
+			l.cancellable.Store(hash, left)
+			time.AfterFunc(remnantLifetime, func() { l.cancellable.CompareAndDelete(hash, left) })
 		}
-		l.cancellable.Delete(s)
 	}
 }
 
@@ -55,14 +96,14 @@ func (p *Proxy) Cancel(ctx context.Context, key []byte) (isFound bool) {
 }
 
 func (l *listener) cancelSession(ctx context.Context, key []byte) (isFound bool) {
-	for candidate, value := range l.cancellable.Range {
-		if s := candidate.(*session.Session); s.HasCancelKey(key) {
-			route, _ := value.(session.Route)
-			s.Cancel(ctx, route, func(address string, key []byte) bool { return l.sendCancel(ctx, address, key) })
-			return true
-		}
+	value, isFound := l.cancellable.Load(sha256.Sum256(key))
+	if isFound {
+		target := value.(cancelTarget)
+		target.session.Cancel(ctx, target.route, func(address string, key []byte, onSettled func()) {
+			l.sendCancel(ctx, address, key, onSettled)
+		})
 	}
-	return false
+	return isFound
 }
 
 // forwardCancel passes a cancel request to its session, or else to every server on which that process is not
@@ -77,13 +118,13 @@ func (v *clientConn) forwardCancel() error {
 	var wg sync.WaitGroup
 	for _, t := range v.l.balancer.listTargets() {
 		wg.Go(func() {
-			agent, pid := v.l.newAgent(t), binary.BigEndian.Uint32(key)
+			agent, pid := newAgent(v.l.source, t, ""), binary.BigEndian.Uint32(key)
 			// The proxy cannot see when this commit ends, so waiting for it could cancel the next statement.
-			activity := session.AwaitCancellable(v.ctx, 0, func() session.Answer {
+			activity := session.AwaitCancellable(v.ctx, 0, func() session.Reply {
 				return agent.AskWithin(v.ctx, session.ActivityTimeout, session.AskActivity, pid)
 			})
-			if !activity.IsCommitting() {
-				v.l.sendCancel(v.ctx, t.Addr, key)
+			if activity != session.AwaitsStandby {
+				v.l.sendCancel(v.ctx, t.Addr, key, nil)
 			}
 		})
 	}
@@ -91,27 +132,35 @@ func (v *clientConn) forwardCancel() error {
 	return nil
 }
 
-// sendCancel implements session.SendCancel.
-func (l *listener) sendCancel(ctx context.Context, address string, key []byte) (isPending bool) {
+// sendCancel implements session.SendCancel. If onSettled is nil, the connection does not outlast the call.
+func (l *listener) sendCancel(ctx context.Context, address string, key []byte, onSettled func()) {
 	ctx, cancel := context.WithTimeout(ctx, l.ConnectTimeout)
 	defer cancel()
+	var server *net.TCPConn
 	release, err := l.cancels.Acquire(ctx, address, maxCancelsPerServer)
-	if err != nil {
-		l.log.Debug("could not forward a cancel request", "server", address, "error", err)
-		return false
-	}
-	defer release()
-	server, err := l.connect(ctx, address)
-	if err != nil {
-		l.log.Debug("could not forward a cancel request", "server", address, "error", err)
-		return false
-	}
-	defer server.Close()
-	defer context.AfterFunc(ctx, func() { _ = server.SetDeadline(expiredDeadline) })()
-	header := binary.BigEndian.AppendUint32(nil, uint32(packetHeaderLen+len(key)))
-	_, err = server.Write(append(binary.BigEndian.AppendUint32(header, codeCancel), key...))
 	if err == nil {
-		_, err = io.CopyN(io.Discard, server, 1) // Wait until PostgreSQL closes the connection.
+		defer release()
+		server, err = l.connect(ctx, address)
 	}
-	return !errors.Is(err, io.EOF)
+	if onSettled == nil {
+		onSettled = func() {}
+		if err == nil {
+			defer server.Close()
+		}
+	}
+	if err != nil {
+		l.log.Debug("could not forward a cancel request", "server", address, "error", err)
+		onSettled()
+		return
+	}
+	go func() {
+		defer cancel()
+		defer onSettled()
+		defer server.Close()
+		header := binary.BigEndian.AppendUint32(nil, uint32(packetHeaderLen+len(key)))
+		if _, err := server.Write(append(binary.BigEndian.AppendUint32(header, codeCancel), key...)); err == nil {
+			_, _ = io.CopyN(io.Discard, server, 1) // Wait until PostgreSQL closes the connection.
+		}
+	}()
+	<-ctx.Done()
 }

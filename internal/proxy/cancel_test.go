@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 	"github.com/stretchr/testify/require"
 
+	"matriarch/fsm"
 	"matriarch/internal/proxy/session"
 )
 
@@ -23,7 +24,11 @@ const (
 )
 
 // AskAboutBackend plays the agent. The lab has no standby, so commits are replicated exactly if they need none.
-func (l *moveLab) AskAboutBackend(ctx context.Context, q BackendQuestion) session.Answer {
+func (l *moveLab) AskAboutBackend(ctx context.Context, q BackendQuestion) BackendReply {
+	return BackendReply{Reply: session.Reply{Answer: l.answer(ctx, q)}}
+}
+
+func (l *moveLab) answer(ctx context.Context, q BackendQuestion) session.Answer {
 	l.questions.Add(1)
 	if fault := l.agentFault.Load(); fault != nil {
 		return *fault
@@ -139,6 +144,15 @@ func TestInterruptedCommitIsNoSuccess(t *testing.T) {
 	l.sendPlainCancel(extended)
 	results["cancel in the extended protocol"] = result
 
+	for name, result := range results {
+		l.expect(name, <-result, unknownOutcome)
+	}
+}
+
+func TestCommitInterruptedByTimeoutWaitsForStandby(t *testing.T) {
+	l := startMoveLab(t, commitLabSetup)
+	l.requireStandby("absent")
+	l.expect("a slow block that only reads", l.query(l.connect(""), "DO $$ BEGIN PERFORM pg_sleep(0.2); END $$"), "DO")
 	const timeout = "SET statement_timeout = '1s'"
 	for name, conn := range map[string]*pgconn.PgConn{
 		"default": l.connect("", timeout),
@@ -146,12 +160,58 @@ func TestInterruptedCommitIsNoSuccess(t *testing.T) {
 		"startup": l.connect("options='-c client_min_messages=error'", timeout),
 		"SET":     l.connect("", timeout, "SET client_min_messages = error"),
 	} {
-		results[name] = l.beginCommit(conn, "CALL put('"+name+"')")
+		l.requireStandby("absent")
+		before := l.questions.Load()
+		result := l.beginCommit(conn, "CALL put('"+name+"')")
+		eventually(t, "the proxy asks repeatedly", func() bool { return l.questions.Load() > before+2 })
+		require.Empty(t, result, name)
+		l.requireStandby("")
+		l.expect(name, <-result, "CALL")
 	}
-	results["procedure"] = l.beginCommit(l.connect("", timeout), "CALL put('procedure', 'error')")
-	for name, result := range results {
-		l.expect(name, <-result, unknownOutcome)
+}
+
+func TestQueryIsCancelledWhileAllConnectionsAreInUse(t *testing.T) {
+	l := startMoveLab(t, commitLabSetup)
+	conn := l.connect("")
+	const sleep = "SELECT pg_sleep(100)"
+	result := l.queryLater(conn, sleep)
+	l.awaitActive(sleep)
+	var err error
+	for err == nil {
+		_, err = l.tryConnect("")
 	}
+	require.ErrorContains(t, err, "53300")
+	l.agentFault.Store(new(session.NoAnswer))
+	l.sendPlainCancel(conn)
+	l.expect("the query", <-result, "SQLSTATE 57014")
+}
+
+// recordSource answers for a coordinator with the given commit records, and for groups of which only 1 is reachable.
+type recordSource struct {
+	Source
+	records map[fsm.GroupID]string
+	isDown  bool // Group 1 is unreachable too.
+}
+
+func (s *recordSource) AskAboutBackend(_ context.Context, q BackendQuestion) BackendReply {
+	if q.Participant != nil && (*q.Participant != 1 || s.isDown) {
+		return BackendReply{}
+	}
+	return BackendReply{Reply: session.Reply{Answer: session.IsConfirmed}, CommitRecords: s.records}
+}
+
+func TestOnlyGroupsWithNewCommitRecordsAreAsked(t *testing.T) {
+	source := &recordSource{}
+	agent := newAgent(source, Target{}, "app")
+	ask := func() session.Answer { return agent(t.Context(), session.AskSecondPhase, 1).Answer }
+	require.Equal(t, session.IsConfirmed, ask(), "no two-phase commit")
+	source.records = map[fsm.GroupID]string{1: "first"}
+	require.Equal(t, session.IsConfirmed, ask(), "a healthy group")
+	source.isDown = true
+	require.Equal(t, session.IsConfirmed, ask(), "a record that was confirmed before")
+	source.records = map[fsm.GroupID]string{1: "second"}
+	require.Equal(t, session.NoAnswer, ask(), "a new record")
+	require.Equal(t, session.NoAnswer, ask(), "the same record again")
 }
 
 func TestReplicatedCommitKeepsItsSession(t *testing.T) {

@@ -16,7 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
-	"matriarch/internal/proxy/session"
 )
 
 // testTimeout bounds every wait in these tests.
@@ -68,8 +67,8 @@ func (s *source) Changed() <-chan struct{} {
 	return s.changed
 }
 
-func (s *source) AskAboutBackend(context.Context, BackendQuestion) session.Answer {
-	return session.NoAnswer
+func (s *source) AskAboutBackend(context.Context, BackendQuestion) BackendReply {
+	return BackendReply{}
 }
 
 func (s *source) ClusterID() string { return "cluster" }

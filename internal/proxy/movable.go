@@ -142,7 +142,8 @@ func (c *movableConn) run() (err error) {
 // describeServer returns the assigned server, without a connection.
 func (c *movableConn) describeServer() session.Server {
 	t := c.assigned.Target
-	return session.Server{Address: t.Addr, Lifetime: c.assigned.ctx, Agent: c.l.newAgent(t), HasWorkers: t.HasWorkers}
+	agent := newAgent(c.l.source, t, c.startup.database)
+	return session.Server{Address: t.Addr, Lifetime: c.assigned.ctx, Agent: agent, HasWorkers: t.HasWorkers}
 }
 
 // dismissAfter makes the session end between two transactions once trigger has ended, unless stop is called before.

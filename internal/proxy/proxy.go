@@ -15,7 +15,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
-	"matriarch/internal/proxy/session"
 	"matriarch/internal/util/dnscache"
 )
 
@@ -80,7 +79,7 @@ type Source interface {
 	// ClusterID identifies the node's cluster.
 	ClusterID() string
 	// AskAboutBackend returns session.NoAnswer if an agent fails to answer before ctx ends.
-	AskAboutBackend(ctx context.Context, q BackendQuestion) session.Answer
+	AskAboutBackend(ctx context.Context, q BackendQuestion) BackendReply
 }
 
 // Listener configures one listening port of the proxy. An optional field that is zero takes its default.

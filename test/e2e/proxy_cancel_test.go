@@ -34,7 +34,10 @@ func TestProxyKeepsCancelFromWaitingCommit(t *testing.T) {
 	cancelAt("PgSleep", "SELECT pg_sleep(180)", "57014")
 	cancelAt("SyncRep", "INSERT INTO writes VALUES (2)", "08007")
 	wantSQLState(t, timedOut, "SET statement_timeout = '1s'", "")
-	wantSQLState(t, timedOut, procedure, "08007")
+	result := timedOut.PgConn().Exec(t.Context(), procedure)
+	waitQueryResult(c, primary, "app", "SELECT count(*) FROM writes WHERE id = 1", 2)
+	require.NoError(t, timedOut.PgConn().CancelRequest(t.Context()))
+	require.True(t, hasSQLState(result.Close(), "08007"), "the success was not withheld")
 	waitFor("SyncRep")
 	waitQueryResult(c, primary, "app", "SELECT count(*) FROM writes WHERE id = 2", 0)
 }

@@ -3,19 +3,23 @@ package daemon
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
 
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/login"
-	"matriarch/internal/proxy/session"
 	"matriarch/internal/util/poll"
 )
 
-// maxClientRequests limits each kind of request that unauthenticated clients can cause. Together they stay below
-// maxHandlers, so they cannot delay the other messages on the link.
-const maxClientRequests = 8
+// These constants limit the requests that clients can cause. The three kinds of requests and the five kinds of
+// questions together stay below maxHandlers, so they cannot delay the other messages on the link.
+const (
+	maxClientRequests   = 8  // of each kind
+	maxQuestions        = 16 // of each kind
+	maxQuestionsPerNode = 4  // of each kind, so that an unreachable node leaves room for the others
+)
 
 func (s *server) Certificates(ctx context.Context) (c *proxy.Certificates) {
 	_ = poll.Within(ctx, callTimeout, func(context.Context) (bool, error) { // A new process waits for its routes.
@@ -65,22 +69,35 @@ func (s *server) BroadcastCancel(ctx context.Context, key []byte) bool {
 	return isFound
 }
 
-func (s *server) AskAboutBackend(ctx context.Context, q proxy.BackendQuestion) session.Answer {
-	release, err := s.slots.Acquire(ctx, string(q.Question), maxClientRequests)
-	if err != nil {
-		return session.NoAnswer
+// AskAboutBackend needs a context with a deadline, at which the agent gives up too.
+func (s *server) AskAboutBackend(ctx context.Context, q proxy.BackendQuestion) (noAnswer proxy.BackendReply) {
+	destination := fmt.Sprint(q.Question, " node ", q.Node)
+	if q.Participant != nil {
+		destination = fmt.Sprint(q.Question, " group ", *q.Participant)
 	}
-	answers := make(chan session.Answer, 1)
-	go func() { // The slot stays taken for as long as the request occupies a handler of the agent.
+	releaseNode, err := s.slots.Acquire(ctx, destination, maxQuestionsPerNode)
+	if err != nil {
+		return noAnswer
+	}
+	release, err := s.slots.Acquire(ctx, string(q.Question), maxQuestions)
+	if err != nil {
+		releaseNode()
+		return noAnswer
+	}
+	deadline, _ := ctx.Deadline()
+	q.Timeout = time.Until(deadline)
+	replies := make(chan proxy.BackendReply, 1)
+	go func() { // The slots stay taken for as long as the request occupies a handler of the agent.
+		defer releaseNode()
 		defer release()
-		answer, _ := askAboutBackend.call(context.WithoutCancel(ctx), s.agent.Load(), q) // An error is NoAnswer.
-		answers <- answer
+		reply, _ := askAboutBackend.call(context.WithoutCancel(ctx), s.agent.Load(), q) // An error is no answer.
+		replies <- reply
 	}()
 	select {
-	case answer := <-answers:
-		return answer
+	case reply := <-replies:
+		return reply
 	case <-ctx.Done():
-		return session.NoAnswer
+		return noAnswer
 	}
 }
 

@@ -4,8 +4,14 @@ import (
 	"context"
 	"net"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/stretchr/testify/require"
+
+	"matriarch/fsm"
 	"matriarch/internal/proxy"
+	"matriarch/internal/proxy/session"
 )
 
 func TestSessionsOfAnExitedProcessAreReportedOnce(t *testing.T) {
@@ -28,4 +34,40 @@ func TestSessionsOfAnExitedProcessAreReportedOnce(t *testing.T) {
 	expectOneSession(proxy.ListEnded)
 	_ = proxySide.Close()
 	expectOneSession(proxy.ListEnded)
+}
+
+// partitionedAgent never reaches the node "away".
+type partitionedAgent struct{ Agent }
+
+func (partitionedAgent) AskAboutBackend(ctx context.Context, q proxy.BackendQuestion) (proxy.BackendReply, error) {
+	if q.Node == "away" {
+		<-ctx.Done()
+	}
+	return proxy.BackendReply{Reply: session.Reply{Answer: session.IsCancellable}}, ctx.Err()
+}
+
+func TestUnreachableNodeLeavesRoomForOtherQuestions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		agentSide, proxySide := net.Pipe()
+		supervisor, s := &Supervisor{agent: partitionedAgent{}}, &server{}
+		go newLink(agentSide).serve(t.Context(), supervisor.buildHandlers(&process{}))
+		s.agent.Store(newLink(proxySide))
+		go s.agent.Load().serve(t.Context(), nil)
+		ask := func(node fsm.NodeID, timeout time.Duration) session.Answer {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			return s.AskAboutBackend(ctx, proxy.BackendQuestion{Question: session.AskActivity, Node: node}).Answer
+		}
+		for range maxQuestions {
+			go ask("away", time.Minute)
+			synctest.Wait()
+		}
+		require.Equal(t, session.IsCancellable, ask("healthy", time.Second))
+
+		// The agent gives up with each caller, so the slots of the unreachable node become free.
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		_, err := s.slots.Acquire(ctx, "activity node away", maxQuestionsPerNode)
+		require.NoError(t, err)
+	})
 }

@@ -10,7 +10,6 @@ import (
 
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/login"
-	"matriarch/internal/proxy/session"
 )
 
 // The agent calls these methods.
@@ -28,11 +27,11 @@ const (
 
 // The proxy process calls these methods.
 const (
-	checkStopping   method[proxy.Target, bool]                    = "check_stopping"
-	reportStats     method[[]proxy.ListenerStats, none]           = "report_stats"
-	fetchVerifier   method[proxy.VerifierRequest, login.Verifier] = "fetch_verifier"
-	broadcastCancel method[[]byte, bool]                          = "broadcast_cancel"
-	askAboutBackend method[proxy.BackendQuestion, session.Answer] = "ask_about_backend"
+	checkStopping   method[proxy.Target, bool]                        = "check_stopping"
+	reportStats     method[[]proxy.ListenerStats, none]               = "report_stats"
+	fetchVerifier   method[proxy.VerifierRequest, login.Verifier]     = "fetch_verifier"
+	broadcastCancel method[[]byte, bool]                              = "broadcast_cancel"
+	askAboutBackend method[proxy.BackendQuestion, proxy.BackendReply] = "ask_about_backend"
 )
 
 // Config is everything that is fixed for the life of a proxy process. The process reads it from standard input.

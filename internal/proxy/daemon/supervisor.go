@@ -26,7 +26,6 @@ import (
 
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/login"
-	"matriarch/internal/proxy/session"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
 )
@@ -51,7 +50,7 @@ type Agent interface {
 	FetchVerifier(context.Context, proxy.VerifierRequest) (login.Verifier, error)
 	BroadcastCancel(ctx context.Context, key []byte) (bool, error)
 	// AskAboutBackend implements that method of proxy.Source.
-	AskAboutBackend(context.Context, proxy.BackendQuestion) (session.Answer, error)
+	AskAboutBackend(context.Context, proxy.BackendQuestion) (proxy.BackendReply, error)
 }
 
 // Supervisor keeps one proxy process running, and supplies it and all retired processes with routes.
@@ -240,7 +239,11 @@ func (s *Supervisor) buildHandlers(p *process) handlers {
 	})
 	fetchVerifier.handle(all, s.agent.FetchVerifier)
 	broadcastCancel.handle(all, s.agent.BroadcastCancel)
-	askAboutBackend.handle(all, s.agent.AskAboutBackend)
+	askAboutBackend.handle(all, func(ctx context.Context, q proxy.BackendQuestion) (proxy.BackendReply, error) {
+		ctx, cancel := context.WithTimeout(ctx, q.Timeout)
+		defer cancel()
+		return s.agent.AskAboutBackend(ctx, q)
+	})
 	reportStats.handle(all, func(_ context.Context, stats []proxy.ListenerStats) (none, error) {
 		p.stats.Store(&stats)
 		return none{}, nil

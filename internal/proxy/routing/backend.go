@@ -15,14 +15,21 @@ import (
 	"matriarch/transport"
 )
 
-func (a proxyAgent) AskAboutBackend(ctx context.Context, q proxy.BackendQuestion) (session.Answer, error) {
+func (a proxyAgent) AskAboutBackend(ctx context.Context, q proxy.BackendQuestion) (proxy.BackendReply, error) {
 	s := a.env.State()
+	if q.Participant != nil {
+		if _, exists := s.Groups[*q.Participant]; !exists { // Citus keeps the commit records of a removed group.
+			return newReply(session.IsConfirmed), nil
+		}
+		primary, _ := s.Primary(*q.Participant)
+		q.Node = primary.ID
+	}
 	if !s.IsMember(q.Node, s.Nodes[q.Node].Group) {
-		return session.NoAnswer, errors.New("the node is no member of a group")
+		return proxy.BackendReply{}, errors.New("the node is no member of a group, or the group has no primary")
 	}
 	others, err := listOtherPrimaries(s, q)
 	if err != nil {
-		return session.NoAnswer, err
+		return proxy.BackendReply{}, err
 	}
 	calls, ctx := errgroup.WithContext(ctx)
 	for _, n := range others {
@@ -34,9 +41,13 @@ func (a proxyAgent) AskAboutBackend(ctx context.Context, q proxy.BackendQuestion
 	answer, err := proxy.AskAboutBackend.Send(ctx, a.env.Router, s.Nodes[q.Node], q)
 	err = errors.Join(calls.Wait(), err)
 	if refusal, isRefused := errors.AsType[*transport.Error](err); isRefused && refusal.Code == transport.CodeNotFound {
-		return session.IsUnsupported, nil
+		return newReply(session.IsUnsupported), nil
 	}
 	return answer, err
+}
+
+func newReply(answer session.Answer) proxy.BackendReply {
+	return proxy.BackendReply{Reply: session.Reply{Answer: answer}}
 }
 
 // listOtherPrimaries returns the nodes that must confirm a commit besides the backend's own.
@@ -58,26 +69,33 @@ func listOtherPrimaries(s *fsm.State, q proxy.BackendQuestion) (others []fsm.Nod
 }
 
 // answerAboutBackend answers a proxy's question from the local server.
-func answerAboutBackend(ctx context.Context, c *pgmanager.Commits, q proxy.BackendQuestion) (session.Answer, error) {
+func answerAboutBackend(
+	ctx context.Context, c *pgmanager.Commits, q proxy.BackendQuestion,
+) (reply proxy.BackendReply, err error) {
+	// Citus names a prepared transaction after the group and the process that coordinate it.
+	prefix := fmt.Sprintf("citus_%d_%d_", q.Group, q.PID)
 	switch q.Question {
 	case session.AskActivity:
-		switch state, err := c.ReadState(ctx); {
-		case slices.Contains(state.AwaitingStandby, q.PID):
-			return session.AwaitsStandby, err
-		case slices.Contains(state.WritingWAL, q.PID):
-			return session.WritesWAL, err
-		default:
-			return session.IsCancellable, err
+		state, err := c.ReadState(ctx)
+		reply.Answer = session.IsCancellable
+		if xid, isFound := state.AwaitingStandby[q.PID]; isFound {
+			reply.Answer, reply.XID = session.AwaitsStandby, xid
+		} else if xid, isFound := state.WritingWAL[q.PID]; isFound {
+			reply.Answer, reply.XID = session.WritesWAL, xid
 		}
+		return reply, err
 	case session.AskWarnings:
 		hiding, err := c.ListHidingWarnings(ctx)
 		if slices.Contains(hiding, q.PID) {
-			return session.HidesWarnings, err
+			return newReply(session.HidesWarnings), err
 		}
-		return session.ShowsWarnings, err
+		return newReply(session.ShowsWarnings), err
+	case session.AskSecondPhase:
+		reply.Answer = session.IsConfirmed
+		reply.CommitRecords, err = c.ListNewestRecords(ctx, string(q.Database), prefix)
+		return reply, err
 	case session.AskReplicated, session.AskCompleted:
-		// Citus names a prepared transaction after the group and the process that coordinate it.
-		return session.IsConfirmed, c.AwaitReplication(ctx, fmt.Sprintf("citus_%d_%d_", q.Group, q.PID), q.MayBeStandby)
+		return newReply(session.IsConfirmed), c.AwaitReplication(ctx, prefix, q.MayBeStandby)
 	}
-	return session.IsUnsupported, nil
+	return newReply(session.IsUnsupported), nil
 }

@@ -16,7 +16,6 @@ import (
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/daemon"
 	"matriarch/internal/proxy/login"
-	"matriarch/internal/proxy/session"
 	"matriarch/internal/util/limit"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -66,9 +65,10 @@ func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy, fault func() fsm.
 		return canCommit(s.Groups[s.Nodes[e.Self.NodeID].Group], epoch, fault().Code, pg.Monitor.Observe(ctx)), nil
 	})
 	commits := pgmanager.NewCommits(pg.Sessions)
-	proxy.AskAboutBackend.Handle(e.Router, func(ctx context.Context, q proxy.BackendQuestion) (session.Answer, error) {
-		return answerAboutBackend(ctx, commits, q)
-	})
+	proxy.AskAboutBackend.Handle(e.Router,
+		func(ctx context.Context, q proxy.BackendQuestion) (proxy.BackendReply, error) {
+			return answerAboutBackend(ctx, commits, q)
+		})
 	var sessions limit.Semaphores
 	proxy.ReadVerifier.Handle(e.Router, func(ctx context.Context, r proxy.VerifierRequest) (login.Verifier, error) {
 		release, err := sessions.Acquire(ctx, "", 1) // Failed logins must not use up the superuser's connections.

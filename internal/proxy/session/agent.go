@@ -16,6 +16,9 @@ const (
 	AskWarnings Question = "warnings"
 	// AskReplicated is answered with IsConfirmed once the synchronous standbys have all commits of the server.
 	AskReplicated Question = "replicated"
+	// AskSecondPhase is answered with IsConfirmed once the groups that took part in the backend's two-phase commits
+	// have completed them.
+	AskSecondPhase Question = "second_phase"
 	// AskCompleted extends AskReplicated to all groups, where no prepared transaction of the backend may be left.
 	AskCompleted Question = "completed"
 )
@@ -35,11 +38,17 @@ const (
 	IsConfirmed   Answer = "confirmed"
 )
 
+// Reply is an Answer with its details.
+type Reply struct {
+	Answer Answer `json:"answer"`
+	XID    string `json:"xid,omitempty"` // the transaction to which AwaitsStandby or WritesWAL refers
+}
+
 // Agent asks the agent of one server about the backend with the given process ID.
-type Agent func(ctx context.Context, q Question, pid uint32) Answer
+type Agent func(ctx context.Context, q Question, pid uint32) Reply
 
 // AskWithin returns NoAnswer after the timeout.
-func (a Agent) AskWithin(ctx context.Context, timeout time.Duration, q Question, pid uint32) Answer {
+func (a Agent) AskWithin(ctx context.Context, timeout time.Duration, q Question, pid uint32) Reply {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return a(ctx, q, pid)

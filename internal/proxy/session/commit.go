@@ -3,6 +3,7 @@ package session
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -12,9 +13,9 @@ import (
 )
 
 const (
-	// confirmTimeout is how long a success is withheld from a client that has given up, or without progress.
+	// confirmTimeout is how long a success is withheld from a client that has cancelled.
 	confirmTimeout = 5 * time.Second
-	// maxConfirmTime limits the wait for an agent, which keeps waiting while the standbys advance.
+	// maxConfirmTime limits one question to an agent, which keeps waiting while the standbys advance.
 	maxConfirmTime = time.Minute
 	// slowRequest is the duration from which a request may have waited for a standby until somebody interrupted it.
 	slowRequest = 100 * time.Millisecond
@@ -24,7 +25,7 @@ const (
 	defaultsTimeout = time.Second
 
 	stateResolutionUnknown = "08007"
-	detailWaiting          = "The commit cannot be canceled, and is still waiting for a disk or a synchronous standby."
+	detailWaiting          = "The commit cannot be canceled, and is still waiting for a synchronous standby."
 	detailUnconfirmed      = "The command has completed, but could not be confirmed to survive a failover."
 	detailSecondPhase      = "Citus could not complete the commit on all nodes."
 )
@@ -35,6 +36,7 @@ var errUnknownOutcome = errors.New("the outcome of the transaction is unknown")
 type commitWatch struct {
 	isInBlock        bool // A transaction block is certainly open, so the last command has committed nothing.
 	hasWritten       bool // A command other than a query may have committed, or will commit at the next Sync.
+	hasQueried       bool // A query may have done so, by a function or a WITH clause that writes.
 	hasRunProcedure  bool
 	hasError         bool
 	hasAbandonedWait bool // PostgreSQL has warned that it no longer waits for a standby.
@@ -50,6 +52,8 @@ func (w *commitWatch) observe(m wire.Message) (mayConfirmCommit bool) {
 		w.hasFailedPhase = w.hasFailedPhase || routine == "FinishRemoteTransactionCommit"
 	case 'E':
 		w.hasError = true
+	case 's': // PortalSuspended
+		w.hasQueried = !w.isInBlock
 	case 'Z': // In the extended protocol, the commit follows the CommandComplete.
 		return m[len(m)-1] == 'I' && !w.hasError
 	case 'C':
@@ -62,7 +66,9 @@ func (w *commitWatch) observe(m wire.Message) (mayConfirmCommit bool) {
 			w.isInBlock, w.hasWritten = false, true
 		case "CALL", "DO":
 			w.hasRunProcedure, w.hasWritten = !w.isInBlock, !w.isInBlock
-		case "SELECT", "SHOW", "SET", "RESET", "DISCARD", "DEALLOCATE":
+		case "SELECT":
+			w.hasQueried = !w.isInBlock
+		case "SHOW", "SET", "RESET", "DISCARD", "DEALLOCATE":
 		default:
 			w.hasWritten = !w.isInBlock
 		}
@@ -88,68 +94,76 @@ func (s *Session) checkSuccess(ctx context.Context, m wire.Message) error {
 // resolveDoubt returns the reason why the outcome of the last command is unknown, or else an empty string.
 func (s *Session) resolveDoubt(ctx context.Context) (detail string) {
 	s.mu.Lock()
-	wasCancelled := s.progress.answered < s.cancelledUpTo || s.hasPendingCancel
-	requestedAt, pid := s.requestedAt, s.backendPID()
+	mayBeCancelled := s.progress.answered < s.forwardedCancelUpTo || s.pendingCancels > 0
+	isSlow, pid := time.Since(s.requestedAt) > slowRequest, s.backendPID()
 	s.mu.Unlock()
-	switch w := s.commits; {
-	case w.hasFailedPhase && !wasCancelled:
+	w := s.commits
+	switch {
+	case w.hasFailedPhase && !mayBeCancelled:
 		return detailSecondPhase
-	case s.isBufferChecked:
-	case wasCancelled || w.hasAbandonedWait:
-		ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
-		defer cancel()
+	case mayBeCancelled || w.hasAbandonedWait:
 		if s.awaitConfirmation(ctx, AskCompleted, pid) != IsConfirmed {
 			return detailUnconfirmed
 		}
-	case w.hasWritten:
+		return ""
+	}
+	// These questions replace the warnings that client_min_messages may have suppressed. A statement_timeout can
+	// interrupt a commit within a procedure, and a slow write may have got a cancel request that did not pass here.
+	var questions []Question
+	if w.hasRunProcedure || w.hasWritten && isSlow {
+		questions = append(questions, AskReplicated)
+	}
+	if s.server.HasWorkers && (w.hasWritten || w.hasQueried) {
+		questions = append(questions, AskSecondPhase)
+	}
+	if questions == nil || !s.checkHiddenWarnings(ctx, isSlow, pid) {
+		return ""
+	}
+	for _, q := range questions {
 		// An agent of version 0.3.0 cannot confirm anything, and must not cost these sessions during an upgrade.
-		q := s.checkHiddenWarnings(ctx, time.Since(requestedAt) > slowRequest, pid)
-		if q != "" && s.awaitConfirmation(ctx, q, pid) == NoAnswer {
+		if s.awaitConfirmation(ctx, q, pid) == NoAnswer {
 			return detailUnconfirmed
 		}
 	}
 	return ""
 }
 
-// checkHiddenWarnings returns the question that replaces a warning which client_min_messages may have suppressed, or
-// else an empty one. A statement_timeout can interrupt a commit within a procedure, any write of Citus can fail in its
-// second phase, and a slow write may have got a cancel request that did not pass this session.
-func (s *Session) checkHiddenWarnings(ctx context.Context, isSlow bool, pid uint32) Question {
-	if !s.commits.hasRunProcedure && !s.server.HasWorkers && !isSlow {
-		return ""
-	}
-	isSlowProcedure := isSlow && s.commits.hasRunProcedure
+// checkHiddenWarnings reports whether the session's client_min_messages may suppress warnings.
+func (s *Session) checkHiddenWarnings(ctx context.Context, isSlow bool, pid uint32) bool {
 	isOutdated := (isSlow || !s.knowsDefaults) && time.Since(s.defaultsReadAt) > maxDefaultsAge
-	var defaults Answer
-	if !s.mayHideWarnings.Load() && (isOutdated || isSlowProcedure) {
-		defaults = s.server.Agent.AskWithin(ctx, defaultsTimeout, AskWarnings, pid)
+	if isOutdated && !s.mayHideWarnings.Load() {
+		defaults := s.server.Agent.AskWithin(ctx, defaultsTimeout, AskWarnings, pid).Answer
 		s.defaultsReadAt, s.knowsDefaults = time.Now(), defaults == ShowsWarnings
+		if defaults == HidesWarnings {
+			s.AssumeHiddenWarnings()
+		}
 	}
-	switch {
-	case s.mayHideWarnings.Load() || defaults == HidesWarnings:
-		s.AssumeHiddenWarnings()
-		return AskCompleted
-	case isSlowProcedure && defaults == ShowsWarnings: // The procedure itself may have set client_min_messages.
-		return AskReplicated
-	}
-	return ""
+	return s.mayHideWarnings.Load()
 }
 
 // AssumeHiddenWarnings tells the session that its client_min_messages may suppress warnings.
 func (s *Session) AssumeHiddenWarnings() { s.mayHideWarnings.Store(true) }
 
-// awaitConfirmation repeats a question while it gets no answer, because an agent may be restarting.
+// awaitConfirmation repeats a question until it gets an answer. Like a commit, it gives up only if the client cancels
+// or leaves, or the server loses its role.
 func (s *Session) awaitConfirmation(ctx context.Context, q Question, pid uint32) Answer {
-	ctx, cancel := context.WithCancel(ctx)
+	if slices.Contains(s.confirmedForBuffer, q) {
+		return IsConfirmed
+	}
+	began := time.Now()
+	ctx, cancel := poll.While(ctx, func() bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.progress.answered >= s.requestedCancelUpTo || time.Since(began) < confirmTimeout
+	})
 	defer cancel()
 	defer context.AfterFunc(s.server.Lifetime, cancel)()
-	s.isWithholding.Store(true)
-	defer s.isWithholding.Store(false)
-	began := time.Now()
 	for {
-		answer := s.server.Agent.AskWithin(ctx, maxConfirmTime, q, pid)
-		if answer != NoAnswer || time.Since(began) > confirmTimeout || !poll.Sleep(ctx, poll.Interval) {
-			s.isBufferChecked = answer == IsConfirmed && (q == AskCompleted || !s.server.HasWorkers)
+		answer := s.server.Agent.AskWithin(ctx, maxConfirmTime, q, pid).Answer
+		if answer == IsConfirmed {
+			s.confirmedForBuffer = append(s.confirmedForBuffer, q)
+		}
+		if answer != NoAnswer || !poll.Sleep(ctx, poll.Interval) {
 			return answer
 		}
 	}

@@ -5,8 +5,10 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"strconv"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 	"github.com/stretchr/testify/require"
@@ -30,7 +32,8 @@ func TestFailedSecondPhaseIsNoSuccess(t *testing.T) {
 		"hidden":            {messages{begin, insert}, messages{commit}, HidesWarnings, NoAnswer},
 		"hidden, completed": {messages{insert, ready}, nil, HidesWarnings, IsConfirmed},
 		"hidden, old agent": {messages{insert, ready}, nil, HidesWarnings, IsUnsupported},
-		"hidden, a query":   {messages{complete("SELECT 1"), ready}, nil, HidesWarnings, NoAnswer},
+		"hidden, a query":   {nil, messages{complete("SELECT 1"), ready}, HidesWarnings, NoAnswer},
+		"hidden, a portal":  {messages{&pgproto3.PortalSuspended{}}, messages{ready}, HidesWarnings, NoAnswer},
 		"no agent":          {messages{insert, ready}, nil, NoAnswer, NoAnswer},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -40,9 +43,12 @@ func TestFailedSecondPhaseIsNoSuccess(t *testing.T) {
 			s := New(nil, "", "")
 			s.toClient, s.fromServer = bufio.NewWriter(&got), bufio.NewReader(&input)
 			s.interrupt = func() {}
-			s.server = Server{Lifetime: t.Context(), HasWorkers: true}
-			s.server.Agent = func(_ context.Context, q Question, _ uint32) Answer {
-				return map[Question]Answer{AskWarnings: c.defaults, AskCompleted: c.completed}[q]
+			lifetime, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			s.requestedAt = time.Now()
+			s.server = Server{Lifetime: lifetime, HasWorkers: true}
+			s.server.Agent = func(_ context.Context, q Question, _ uint32) Reply {
+				return Reply{Answer: map[Question]Answer{AskWarnings: c.defaults, AskSecondPhase: c.completed}[q]}
 			}
 			_ = s.forwardResponses(t.Context(), nil)
 			require.NoError(t, s.toClient.Flush())
@@ -56,18 +62,80 @@ func TestCancelLetsBriefCommitFinish(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(nil, "", "")
 		activities := []Answer{WritesWAL, AwaitsStandby, AwaitsStandby}
-		s.server.Agent = func(context.Context, Question, uint32) Answer {
+		s.server.Agent = func(context.Context, Question, uint32) Reply {
 			activity := activities[0]
 			activities = activities[1:]
 			if len(activities) == 0 {
 				s.progress.onReadyForQuery('I')
 			}
-			return activity
+			return Reply{Answer: activity}
 		}
-		s.Cancel(t.Context(), nil, func(string, []byte) bool {
+		s.Cancel(t.Context(), nil, func(string, []byte, func()) {
 			t.Error("the request was forwarded")
-			return false
 		})
 		require.False(t, s.hasEnded)
 	})
+}
+
+func TestCancelEndsSessionOnlyForOneWaitingCommit(t *testing.T) {
+	for name, c := range map[string]struct {
+		activity    Answer
+		xidStep     int
+		isForwarded bool
+	}{
+		"one commit": {AwaitsStandby, 0, false}, "many commits": {AwaitsStandby, 1, true},
+		"a bulk write": {WritesWAL, 0, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s, xid, isForwarded := New(nil, "", ""), 0, false
+			s.interrupt = func() {}
+			s.server.Agent = func(context.Context, Question, uint32) Reply {
+				xid += c.xidStep
+				return Reply{Answer: c.activity, XID: strconv.Itoa(xid)}
+			}
+			s.Cancel(t.Context(), nil, func(string, []byte, func()) { isForwarded = true })
+			require.Equal(t, c.isForwarded, isForwarded, name)
+			require.Equal(t, !c.isForwarded, s.hasEnded, name)
+		})
+	}
+}
+
+func TestDoubtLastsUntilLateCancelIsSettled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, began := New(nil, "", ""), time.Now()
+		var confirmations int
+		s.server.Lifetime = t.Context()
+		s.server.Agent = func(_ context.Context, q Question, _ uint32) Reply {
+			if q == AskActivity || time.Since(began) < 2*maxConfirmTime {
+				return Reply{}
+			}
+			confirmations++
+			return Reply{Answer: IsConfirmed}
+		}
+		var settle func()
+		s.Cancel(t.Context(), nil, func(_ string, _ []byte, onSettled func()) { settle = onSettled })
+		require.Equal(t, detailUnconfirmed, s.resolveDoubt(t.Context()), "the client has cancelled this request")
+
+		s.update(func() { s.progress.onReadyForQuery('I') })
+		s.update(func() { s.progress.onClientMessage('Q') })
+		require.Empty(t, s.resolveDoubt(t.Context()), "a client that has not cancelled keeps waiting")
+
+		s.update(func() { s.progress.onReadyForQuery('I') })
+		settle()
+		s.update(func() { s.progress.onClientMessage('Q') })
+		s.confirmedForBuffer = nil
+		require.Empty(t, s.resolveDoubt(t.Context()))
+		require.Equal(t, 1, confirmations)
+	})
+}
+
+func TestOnlyUnansweredRequestLeavesRemnant(t *testing.T) {
+	for messages, want := range map[string]bool{"": false, "X": false, "Q": true, "QX": true, "PBEX": true} {
+		s := New(nil, "", "")
+		s.progress.onReadyForQuery('I')
+		for _, messageType := range []byte(messages) {
+			s.progress.onClientMessage(messageType)
+		}
+		require.Equal(t, want, s.Remnant() != nil, messages)
+	}
 }

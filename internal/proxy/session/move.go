@@ -165,7 +165,7 @@ func (s *Session) acquireMoveSlot(h *Hold) (free func()) {
 // continueOn connects the client to a restored backend, and sends the client that backend's reported parameters.
 func (s *Session) continueOn(server Server, next *nextBackend) error {
 	s.useServer(server)
-	s.update(func() { s.backendCancelKey, s.hasPendingCancel = next.cancelKey, false })
+	s.update(func() { s.backendCancelKey = next.cancelKey })
 	if next.in.Buffered() > 0 { // An idle backend sends a message only when it terminates.
 		return errors.New("the new primary has terminated the session")
 	}

@@ -9,6 +9,8 @@ type progress struct {
 	isInTransaction bool
 	statements      int // Query, FunctionCall and Execute messages since the session was idle
 
+	hasTerminatedIdle bool // The client has sent Terminate while no request was unanswered.
+
 	isCopyingIn bool
 	// lastWasExecute and syncsAfterExecute find the Sync that libpq sends before it knows of a COPY. The server ignores
 	// it.
@@ -76,6 +78,9 @@ func (p *progress) onClientMessage(messageType byte) {
 		}
 		p.isCopyingIn = false
 	case 'd', 'H', 'p': // CopyData, Flush, a step of the authentication
+	case 'X': // Terminate
+		p.hasTerminatedIdle = !p.awaitsAnswer()
+		p.isInBatch = true
 	default:
 		p.isInBatch = true
 	}

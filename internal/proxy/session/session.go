@@ -56,6 +56,9 @@ type Route interface {
 // Session is a client's session. One goroutine forwards the client's messages. The other forwards the server's, and
 // does all the work of a parked session.
 type Session struct {
+	// OnCancelKey is called by Run, with the process ID and secret key that the client is about to get.
+	OnCancelKey func(key []byte)
+
 	client         net.Conn
 	user, database string
 	observed       observedState
@@ -68,53 +71,52 @@ type Session struct {
 	mustOmitFinalError bool // The client has received a fatal error, or half of a message.
 	stopWatching       func() bool
 	commits            commitWatch
-	isBufferChecked    bool      // All that has been read from the server is older than a confirmation.
-	defaultsReadAt     time.Time // when the agent was last asked AskWarnings
-	knowsDefaults      bool      // The agent has answered that question.
+	confirmedForBuffer []Question // These were confirmed after the last read from the server.
+	defaultsReadAt     time.Time  // when the agent was last asked AskWarnings
+	knowsDefaults      bool       // The agent has answered that question.
 
 	clientIsWaiting   poll.Signal
 	isHeld            atomic.Bool // mirrors hold != nil, so that tryPark need not lock for each message
 	isWritingToClient atomic.Bool
-	isWithholding     atomic.Bool // A success waits for its confirmation.
 	mayHideWarnings   atomic.Bool
 	saved             atomic.Pointer[state] // from the last probe; nil once the client has sent another message
 	spareLogin        sync.Mutex            // held during a login that runs beside the session
 
-	mu                                  sync.Mutex
-	changed                             *sync.Cond
-	server                              Server
-	spare                               *nextBackend // see OpenSpare
-	originalCancelKey, backendCancelKey []byte
-	progress                            progress
-	busySince                           time.Time
-	lastReadyAt                         time.Time // of the last ReadyForQuery that went to the client
-	isSending                           bool      // Part of what the client has sent may not have reached the server.
-	hasDelayedMessage                   bool      // A message of the client waits.
-	hasWaitingCancel                    bool      // A cancel request waits until that message is sent.
-	requestedAt                         time.Time // when the backend was last given work after it had none
-	isCancelling                        bool      // Cancel is handling a request.
-	cancelUpTo                          int       // the lastRequest that the client wants to cancel
-	cancelledUpTo                       int       // the lastRequest that a forwarded cancel request may have reached
-	hasPendingCancel                    bool      // The server may still process a cancel request at any time.
-	unknownOutcome                      string    // the detail of the error with which the session ends
-	interrupt                           func()    // ends the context of Run
-	hold                                *Hold     // nil after an obstacle or a release
-	assignedHold                        *Hold     // the argument of SetHold
-	parkedBy                            *Hold
-	phase                               Phase
-	obstacle                            Obstacle // from the last hold
-	moveFailure                         Obstacle // why a switchover or restart has ended the session
-	loginFailure                        *pgconn.PgError
-	dismissal                           dismissal
-	hasSentTerminate                    bool
-	hasEnded                            bool
+	mu                  sync.Mutex
+	changed             *sync.Cond
+	server              Server
+	spare               *nextBackend // see OpenSpare
+	backendCancelKey    []byte
+	progress            progress
+	busySince           time.Time
+	lastReadyAt         time.Time // of the last ReadyForQuery that went to the client
+	isSending           bool      // Part of what the client has sent may not have reached the server.
+	hasDelayedMessage   bool      // A message of the client waits.
+	hasWaitingCancel    bool      // A cancel request waits until that message is sent.
+	requestedAt         time.Time // when the backend was last given work after it had none
+	isCancelling        bool      // Cancel is handling a request.
+	requestedCancelUpTo int       // the lastRequest that the client wants to cancel
+	forwardedCancelUpTo int       // the lastRequest that a forwarded cancel request may have reached
+	pendingCancels      int       // forwarded cancel requests that the server may still process
+	unknownOutcome      string    // the detail of the error with which the session ends
+	interrupt           func()    // ends the context of Run
+	hold                *Hold     // nil after an obstacle or a release
+	assignedHold        *Hold     // the argument of SetHold
+	parkedBy            *Hold
+	phase               Phase
+	obstacle            Obstacle // from the last hold
+	moveFailure         Obstacle // why a switchover or restart has ended the session
+	loginFailure        *pgconn.PgError
+	dismissal           dismissal
+	hasSentTerminate    bool
+	hasEnded            bool
 }
 
 // New returns a session that is busy with its login.
 func New(client net.Conn, user, database string) *Session {
 	s := &Session{
 		client: client, user: user, database: database, busySince: time.Now(), progress: progress{unanswered: 1},
-		clientIsWaiting: poll.NewSignal(),
+		clientIsWaiting: poll.NewSignal(), OnCancelKey: func([]byte) {},
 	}
 	s.changed = sync.NewCond(&s.mu)
 	return s
@@ -213,7 +215,7 @@ func (s *Session) readServer(p []byte) (int, error) {
 	if err := s.toClient.Flush(); err != nil {
 		return 0, err
 	}
-	s.isBufferChecked = false
+	s.confirmedForBuffer = nil
 	for {
 		n, err := s.server.Read(p)
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
@@ -266,7 +268,7 @@ func (s *Session) forwardResponse(ctx context.Context, header []byte) error {
 		return err
 	}
 	switch messageType {
-	case 'Z', '1', '3', 'G', 'I', 'K', 'E', 'C', 'N':
+	case 'Z', '1', '3', 'G', 'I', 'K', 'E', 'C', 's', 'N':
 		m, err := s.fromServer.Peek(min(size, bufferSize))
 		if err == nil {
 			err = s.checkSuccess(ctx, m)
@@ -306,7 +308,8 @@ func (s *Session) recordResponse(m wire.Message) error {
 			return io.EOF
 		}
 	case 'K':
-		s.originalCancelKey, s.backendCancelKey = slices.Clone(m.Body()), slices.Clone(m.Body())
+		s.backendCancelKey = slices.Clone(m.Body())
+		s.OnCancelKey(s.backendCancelKey)
 	case 'E':
 		failure := m.AsError()
 		if failure.Code == stateAdminShutdown && failure.SeverityUnlocalized == "FATAL" && s.isInSwitchover() {

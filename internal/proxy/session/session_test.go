@@ -31,7 +31,7 @@ func forwardInput(t *testing.T, isFromClient bool, input io.Reader, output io.Wr
 	s, writer := New(inputConn{input: input}, "", ""), bufio.NewWriter(output)
 	s.toServer, s.toClient, s.fromServer = writer, writer, bufio.NewReaderSize(input, bufferSize)
 	s.server.Lifetime = t.Context()
-	s.server.Agent = func(context.Context, Question, uint32) Answer { return IsConfirmed }
+	s.server.Agent = func(context.Context, Question, uint32) Reply { return Reply{Answer: IsConfirmed} }
 	if isFromClient {
 		_ = s.forwardRequests()
 	} else {

@@ -166,7 +166,9 @@ func (s *scanner) scanDo() {
 
 func (s *scanner) scanSetConfig() {
 	arguments := s.scanArguments()
-	switch name, isLocal := arguments[0], arguments[2]; {
+	switch name, value, isLocal := arguments[0], arguments[1], arguments[2]; {
+	case name == token{stringConstant, messageLevel} && value.kind == stringConstant &&
+		showsWarnings.MatchString(value.text):
 	case name.kind == stringConstant:
 		s.found.Add(name.text)
 	case isLocal == token{word, "true"} || isLocal == token{stringConstant, "true"}:

@@ -109,8 +109,12 @@ func TestOnlyCertainLevelsShowWarnings(t *testing.T) {
 	for sql, want := range map[string]bool{
 		"SET client_min_messages TO 'warning'": false, "SET LOCAL client_min_messages = DEBUG1": false,
 		"SET client_min_messages TO DEFAULT": false, "SHOW client_min_messages": false,
-		"set Client_Min_Messages = ERROR": true, "SELECT 1; SET LOCAL client_min_messages TO 'panic'": true,
-		"SELECT set_config('client_min_messages', $1, true)": true, inBlock("SET client_min_messages = error"): true,
+		"SELECT set_config('client_min_messages', 'warning', false)": false,
+		"SELECT set_config('client_min_messages', notice, false)":    true,
+		"set Client_Min_Messages = ERROR":                            true,
+		"SELECT 1; SET LOCAL client_min_messages TO 'panic'":         true,
+		"SELECT set_config('client_min_messages', $1, true)":         true,
+		inBlock("SET client_min_messages = error"):                   true,
 	} {
 		var p Parameters
 		p.Scan([]byte(sql), nil)
