@@ -257,5 +257,23 @@ func (f GroupFacts) hasAllCommits(candidate Recruit) bool {
 		}
 	}
 	ok, _ := f.checkQuorum(behind, hasShutdownRecord(f.Group, candidate))
-	return ok || f.isAsynchronous()
+	return ok || f.isAsynchronous() || f.standsInForHolder(candidate, behind)
+}
+
+// standsInForHolder reports whether a candidate completes the quorum in place of the last lease holder. The holder has
+// more WAL than any other member because of its promotion. But it belongs only to synchronous sets of earlier epochs,
+// and what it acknowledged in those precedes its election.
+func (f GroupFacts) standsInForHolder(candidate Recruit, behind []fsm.NodeID) bool {
+	g := f.Group
+	return g.Shutdown == nil && !g.Sync.Unknown && slices.Contains(nodesOf(f.QuorumRecruits), g.LastHolder) &&
+		hasElectedWAL(g, fsm.WALPosition{Timeline: candidate.Timeline, Epoch: candidate.Lineage, LSN: candidate.LSN}) &&
+		f.explainShortfall(append(behind, g.LastHolder)).IsZero()
+}
+
+// hasElectedWAL reports whether the last lease holder was promoted, and WAL that ends at the given position contains
+// all that the holder had when it was elected.
+func hasElectedWAL(g fsm.Group, end fsm.WALPosition) bool {
+	last, _ := g.LastGrant()
+	return last.Timeline != 0 && last.Timeline != last.Parent && last.ElectedLSN != 0 && !last.AcceptedLoss &&
+		end.Timeline == last.Parent && end.Epoch == last.From && end.LSN >= last.ElectedLSN
 }

@@ -49,7 +49,7 @@ func (f GroupFacts) mayBeCutOff() bool {
 		return false
 	}
 	standbys := f.runningStandbys()
-	return len(standbys) >= 2 && f.stopObstacle().IsZero() && f.explainShortfall(standbys).IsZero() &&
+	return len(standbys) >= 2 && f.stopObstacle().IsZero() && f.canReplaceCutOffHolder(standbys) &&
 		slices.ContainsFunc(standbys, func(id fsm.NodeID) bool { return f.mayWin(f.State.Nodes[id]) })
 }
 
@@ -86,7 +86,18 @@ func (f GroupFacts) probesShowCutOff() bool {
 		}
 	}
 	return witnesses >= 2 && allProbesFoundDead(f.Probes) &&
-		f.explainShortfall(slices.Collect(maps.Keys(f.Probes))).IsZero()
+		f.canReplaceCutOffHolder(slices.Collect(maps.Keys(f.Probes)))
+}
+
+// canReplaceCutOffHolder reports whether one of the standbys could prove in an election that it has every acknowledged
+// commit. A holder that no standby has ever followed is still in its predecessor's synchronous set; see
+// standsInForHolder.
+func (f GroupFacts) canReplaceCutOffHolder(standbys []fsm.NodeID) bool {
+	canStandIn := func(id fsm.NodeID) bool { return hasElectedWAL(f.Group, f.State.Nodes[id].Report.Flushed) }
+	if slices.ContainsFunc(standbys, canStandIn) {
+		standbys = append(slices.Clone(standbys), f.Group.Lease.Holder)
+	}
+	return f.explainShortfall(standbys).IsZero()
 }
 
 // wasCutOff reports whether a member has lost the group's newest lease because its standbys could not reach it. That

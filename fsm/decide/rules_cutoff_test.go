@@ -1,6 +1,7 @@
 package decide
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -55,4 +56,26 @@ func TestIdlePrimaryIsProbedWhenNoStandbyStreams(t *testing.T) {
 		v.State.Nodes[id] = n
 	}
 	require.IsType(t, ProbeHolder{}, Cluster(v).Action)
+}
+
+func TestCandidateStandsInForPromotedHolder(t *testing.T) {
+	// Node a was a synchronous standby with c, was elected at LSN 200, and no standby has followed it.
+	promoted := func(lossAccepted bool) func(*GroupView) {
+		return edit(func(g *fsm.Group) {
+			g.Epoch = ep(2)
+			g.Sync.Sets = []fsm.SyncSet{{K: 1, S: []fsm.NodeID{"a", "c"}}}
+			g.Grants = append(slices.Clone(g.Grants), fsm.Grant{
+				Epoch: ep(2), Holder: "a", Timeline: 3, Parent: 2, Fork: 200, From: ep(1), ElectedLSN: 200,
+				AcceptedLoss: lossAccepted,
+			})
+		})
+	}
+	holder := Recruit{Node: "a", Instance: "ia", Timeline: 3, Lineage: ep(2), LSN: 300}
+	qualifies := func(lsn fsm.LSN, lossAccepted bool) bool {
+		v := election(promoted(lossAccepted), recruits(holder, rec("c", lsn)))
+		return groupFacts(v).hasAllCommits(rec("c", lsn))
+	}
+	require.True(t, qualifies(200, false))
+	require.False(t, qualifies(199, false))
+	require.False(t, qualifies(200, true))
 }

@@ -217,6 +217,8 @@ func (p fakePeers) CompareWAL(ctx context.Context, member fsm.Node, _ fsm.Timeli
 	return p.call(ctx, "compare %s", member.ID)
 }
 
+func (fakePeers) PingPostgres(context.Context, fsm.Node) error { return nil }
+
 func (p fakePeers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	if err := p.call(ctx, "pledge %s %s %s", to.ID, r.Epoch, r.Length); err != nil {
 		return err

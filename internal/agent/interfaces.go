@@ -37,6 +37,8 @@ type Peers interface {
 	// ErrWALMismatch if that is not so, or if either node cannot read its WAL. After any other error, the call may be
 	// repeated.
 	CompareWAL(ctx context.Context, member fsm.Node, tl fsm.Timeline) error
+	// PingPostgres returns an error unless a member's PostgreSQL port answers.
+	PingPostgres(ctx context.Context, member fsm.Node) error
 }
 
 // ErrWALMismatch means that a member's WAL is not known to contain this node's.

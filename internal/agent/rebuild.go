@@ -164,6 +164,11 @@ func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone, re
 
 func (r *rebuilder) rewind(ctx context.Context, v decide.View, x decide.Rewind) error {
 	g := r.control.group(v.State)
+	if !g.IsOpen() { // If the new primary cannot be reached, this standby must run to help replace it (rule C141).
+		if err := r.peers.PingPostgres(ctx, v.State.Nodes[x.From]); err != nil {
+			return fmt.Errorf("could not reach primary %s for a rewind: %w", v.State.Name(x.From), err)
+		}
+	}
 	if err := r.confirmAndStop(ctx, g.ID, x.Epoch, v.Sentinel.Postmaster != 0); err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
+	"matriarch/internal/leader/probe"
 	"matriarch/internal/local/env"
 	"matriarch/internal/security/admission"
 	"matriarch/internal/site"
@@ -48,7 +49,15 @@ func clock() lease.Stamp {
 // leader.Recruiter.
 type peers struct {
 	rpc.Sender
-	wal *pgwal.Dir // Only CompareWAL needs wal.
+	wal    *pgwal.Dir // Only CompareWAL needs wal.
+	listen string     // Only PingPostgres needs this node's address.
+}
+
+// PingPostgres returns an error unless a member's postmaster answers within a second.
+func (p peers) PingPostgres(ctx context.Context, member fsm.Node) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	return probe.SendSSLRequest(ctx, p.listen, member.Postgres)
 }
 
 // CompareWAL compares the digest of this node's WAL with a member's digest at the same position (decision 126).

@@ -403,7 +403,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 	hookRunner := hooks.New(ctx, e.Config.Hooks, e.ClusterName, n.pg.Host, e.Log)
 	n.agent = agent.New(agent.Config{
 		Self: e.Self.NodeID, Control: control{e.Consensus, e, n.site}, Sentinel: n.sentinel,
-		Peers: peers{e.Router, n.pg.WAL}, Clock: clock, Jobs: &e.Jobs,
+		Peers: peers{e.Router, n.pg.WAL, e.Config.Listen}, Clock: clock, Jobs: &e.Jobs,
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
 		Recorder: n.pg.State, Shutdown: n.pg.Host, TerminateWALSenders: n.pg.Host.Postmaster.TerminateWALSenders,
 		TerminateConsumers: n.pg.Host.Postmaster.TerminateWALSendersByPID,

@@ -197,6 +197,10 @@ inline recruit(m) {
 #define COUNTS(m)                (answer[m] && HAS(recorded, LINEAGE(answer[m])))
 #define INTERSECTS(members, set) (K(set) > 0 && COUNT((members) & S(set)) >= COUNT(S(set)) - K(set) + 1)
 
+/* This is GroupFacts.standsInForHolder. The holder's WAL at its election is what precedes its promotion. */
+#define STANDS_IN(w) (epoch > 1 && w != holder && COUNTS(holder) && LINEAGE(answer[holder]) == epoch && \
+	CONTAINS(answer[w], answer[holder] & (PROMOTION(epoch) - 1)))
+
 /*
  * This is GroupFacts.hasAllCommits with CheckElectionQuorum and lastWriter, for candidate w. The members in the mask
  * "ignored" do not count. The result is in isAllowed.
@@ -208,7 +212,7 @@ inline checkCandidate(w, ignored) {
 	}
 	isAllowed = true;
 	for (i : 0 .. LAST_SET) {
-		isAllowed = isAllowed && (!HAS(sets, i) || INTERSECTS(behind, i))
+		isAllowed = isAllowed && (!HAS(sets, i) || INTERSECTS(behind | (STANDS_IN(w) -> BIT(holder) : 0), i))
 	}
 	isAllowed = isAllowed || HAS(behind, holder) || HAS(behind, lastPromoted) && !HAS(sets, 0)
 }

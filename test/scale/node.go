@@ -280,6 +280,8 @@ type peers struct{ client *transport.Client }
 
 func (peers) CompareWAL(context.Context, fsm.Node, fsm.Timeline) error { return agent.ErrWALMismatch }
 
+func (peers) PingPostgres(context.Context, fsm.Node) error { return nil }
+
 func (p peers) RequestReadLease(ctx context.Context, to fsm.Node, r decide.ReadLeaseRequest) error {
 	return p.client.Call(ctx, to.Peer, string(to.ID), agent.RenewReadLease.Name, r, &struct{}{})
 }

@@ -83,3 +83,23 @@ func TestNewPrimaryWaitsForFormerPrimary(t *testing.T) {
 		return s.awaitWriteOn(winner)
 	})
 }
+
+// TestUnreachableWinnerIsReplaced blocks the port of an election's winner before any standby has followed it.
+func TestUnreachableWinnerIsReplaced(t *testing.T) {
+	runAvailabilityScenario(t, func(s *scenario) string {
+		epoch, _ := s.w.lease(0)
+		_, standbys := s.primaryAndStandbys(0)
+		defer s.cutReplication(standbys[0], standbys[1])()
+		back := s.disconnect(s.primary)
+		winner := s.awaitNextPrimary(0, epoch, 40*time.Second)
+		back()
+		if winner == nil {
+			return "no standby was elected"
+		}
+		defer s.cutReplication(winner, s.primary)()
+		if s.awaitNextPrimary(0, s.w.latestGroup().Epoch, 2*time.Minute) == nil {
+			return "the winner was not replaced"
+		}
+		return s.awaitWrite()
+	})
+}

@@ -373,6 +373,15 @@ func (c control) CompareWAL(ctx context.Context, member fsm.Node, _ fsm.Timeline
 	return err
 }
 
+// PingPostgres probes a member's port.
+func (c control) PingPostgres(ctx context.Context, member fsm.Node) error {
+	result, err := c.p.probe(ctx, probeRequest{member.ID})
+	if result.Dead {
+		return errors.New("the port does not answer")
+	}
+	return err
+}
+
 // RequestPledge asks a member by RPC.
 func (c control) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	c.p.gate.pass()
