@@ -181,9 +181,14 @@ func TestQueryIsCancelledWhileAllConnectionsAreInUse(t *testing.T) {
 		_, err = l.tryConnect("")
 	}
 	require.ErrorContains(t, err, "53300")
-	l.agentFault.Store(new(session.NoAnswer))
 	l.sendPlainCancel(conn)
 	l.expect("the query", <-result, "SQLSTATE 57014")
+
+	l.agentFault.Store(new(session.NoAnswer))
+	result = l.queryLater(conn, sleep)
+	l.awaitActive(sleep)
+	l.sendPlainCancel(conn)
+	l.expect("a query that nobody can look at", <-result, unknownOutcome)
 }
 
 // recordSource answers for a coordinator with the given commit records, and for groups of which only 1 is reachable.

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"strconv"
@@ -42,8 +43,8 @@ func AwaitCancellable(ctx context.Context, standbyGrace time.Duration, readActiv
 type SendCancel func(address string, key []byte, onSettled func())
 
 // Cancel cancels the requests that the client has sent, if they are still running. If the backend stays in a commit,
-// Cancel ends the session instead. If the client's query is being held, Cancel first waits until that query has been
-// sent. It never cancels the proxy's own queries.
+// or nobody can tell, Cancel ends the session instead. If the client's query is being held, Cancel first waits until
+// that query has been sent. It never cancels the proxy's own queries.
 func (s *Session) Cancel(ctx context.Context, route Route, send SendCancel) {
 	s.mu.Lock()
 	s.requestedCancelUpTo = s.progress.lastRequest()
@@ -72,7 +73,9 @@ func (s *Session) Cancel(ctx context.Context, route Route, send SendCancel) {
 		case s.progress.answered >= s.requestedCancelUpTo:
 		case activity == AwaitsStandby:
 			s.endWithUnknownOutcome(detailWaiting)
-		case activity == IsCancellable || !s.hasEnded: // PostgreSQL ends the query of a closed connection by itself.
+		case activity == NoAnswer: // PostgreSQL ends the query of a closed connection by itself, but not its commit.
+			s.endWithUnknownOutcome(detailUnchecked)
+		case activity == IsCancellable || !s.hasEnded:
 			mustSend = true
 			s.pendingCancels++
 		}
@@ -98,7 +101,7 @@ func (s *Session) readActivity(ctx context.Context, route Route, server Server) 
 	}
 	activity := server.Agent.AskWithin(ctx, ActivityTimeout, AskActivity, pid)
 	if activity.Answer == NoAnswer || activity.Answer == IsUnsupported {
-		return s.readActivityAsClient(ctx, route, server.Address, pid)
+		return cmp.Or(s.readActivityAsClient(ctx, route, server.Address, pid), activity)
 	}
 	return activity
 }

@@ -27,6 +27,7 @@ const (
 	stateResolutionUnknown = "08007"
 	detailWaiting          = "The commit cannot be canceled, and is still waiting for a synchronous standby."
 	detailUnconfirmed      = "The command has completed, but could not be confirmed to survive a failover."
+	detailUnchecked        = "The command could not be canceled safely, because the server's agent does not answer."
 	detailSecondPhase      = "Citus could not complete the commit on all nodes."
 )
 
