@@ -123,6 +123,7 @@ var suspendedRule = NodeRule{
 	Why:    "its read lease has ended; it continues with its sessions as soon as that lease is renewed",
 	When:   func(f Facts) bool { return f.Primary && f.IsSuspended && !f.Removed },
 	Reason: becausef("PostgreSQL is suspended, because %s", SuspensionCause),
+	Class:  ClassSuspended,
 }
 
 // SuspensionCause says, for display, why a primary is suspended.

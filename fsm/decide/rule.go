@@ -43,6 +43,7 @@ const (
 	ClassFormerData        fsm.RuleClass = "former_data"    // The node has data from before a major upgrade.
 	ClassMaintenance       fsm.RuleClass = "maintenance"
 	ClassHeld              fsm.RuleClass = "held" // The lease is held, and there is nothing to do.
+	ClassSuspended         fsm.RuleClass = "suspended"
 	ClassProbing           fsm.RuleClass = "probing"
 	ClassHolderDead        fsm.RuleClass = "holder_dead"
 	ClassHolderUnhealthy   fsm.RuleClass = "holder_unhealthy" // The lease of an unhealthy primary is revoked.

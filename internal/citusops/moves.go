@@ -99,6 +99,8 @@ type MovePlan struct {
 	MissingSlots []string
 	// Unprotected has a warning for each group that may receive shards, but has no member at the standby site.
 	Unprotected []string
+	// AwaitingStandbys has a warning for each new worker that takes no shards yet.
+	AwaitingStandbys []string
 
 	r       *ops.Runner
 	call    *Call
@@ -123,6 +125,7 @@ func PlanRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) (p MovePla
 	}
 	p = MovePlan{
 		MissingSlots: listMissingSlots(st.State, nil), Unprotected: listUnprotected(st.State, nil),
+		AwaitingStandbys: view.ListWorkersAwaitingStandbys(st.Metadata),
 
 		r: r, call: StartRebalance, request: request,
 	}

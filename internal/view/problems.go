@@ -10,6 +10,7 @@ import (
 
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/leader"
 	"matriarch/internal/util/message"
 )
 
@@ -288,13 +289,12 @@ func (f *problemFinder) checkCitus() {
 		f.add("prepared-transaction", x.Group, "", "%s", plan.DescribePrepared(x)).
 			Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
 	}
-	var withoutShards, awaitingStandbys []string
+	var withoutShards []string
 	for _, database := range md.Rows {
 		if isUnderWay(database) {
 			f.addForCluster("citus-work", "in database %s, %s", database.Database, database.UnderWay).
 				Since = database.UnderWayAt
 		}
-		awaitingStandbys = append(awaitingStandbys, plan.DescribeEach(database.AwaitingStandbys)...)
 		if database.HasNoPlaceForShards {
 			withoutShards = append(withoutShards, database.Database)
 		}
@@ -311,8 +311,7 @@ func (f *problemFinder) checkCitus() {
 			}
 		}
 	}
-	slices.Sort(awaitingStandbys)
-	for _, text := range slices.Compact(awaitingStandbys) {
+	for _, text := range ListWorkersAwaitingStandbys(&md.MetadataReport) {
 		f.addForCluster("worker-awaits-standby", "%s", text)
 	}
 	if len(withoutShards) > 0 {
@@ -322,4 +321,16 @@ func (f *problemFinder) checkCitus() {
 	for _, db := range md.UnlistedDatabases {
 		f.addForCluster("database-unlisted", "database %s is no longer listed in the setting \"databases\"", db)
 	}
+}
+
+// ListWorkersAwaitingStandbys returns a sentence for each new worker that takes no shards yet. The report may be nil.
+func ListWorkersAwaitingStandbys(md *leader.MetadataReport) (texts []string) {
+	if md == nil {
+		return nil
+	}
+	for _, database := range md.Rows {
+		texts = append(texts, plan.DescribeEach(database.AwaitingStandbys)...)
+	}
+	slices.Sort(texts)
+	return slices.Compact(texts)
 }

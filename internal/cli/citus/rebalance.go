@@ -45,7 +45,7 @@ func rebalance(c *cli.Context, f *cmdutil.Factory) error {
 	if plan.Active != nil {
 		return watchMoves(c.Context, f, opts, plan.Active)
 	}
-	f.Warn(append(plan.MissingSlots, plan.Unprotected...)...)
+	f.Warn(slices.Concat(plan.MissingSlots, plan.Unprotected, plan.AwaitingStandbys)...)
 	if c.Bool("plan") || f.DryRun {
 		return f.Print(plan.Moves, func(w tty.Stream) { renderPlan(w, plan.Moves) })
 	}

@@ -361,6 +361,9 @@ func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 			}
 		}
 		label := st.State.Label(set.Group)
+		if set.Values["strict"] == "false" && st.State.Cluster.ActiveProtocol < fsm.StrictAutoProtocol {
+			f.Warn("'matriarch upgrade finish' turns strict=false into strict=auto; set it again afterwards")
+		}
 		if fsm.Mode(set.Values["mode"]) == fsm.Off {
 			if err := confirmAsynchronous(c, f, st, set); err != nil {
 				return err

@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
@@ -110,6 +111,8 @@ func describeNode(n fsm.Node, own view.Status) string {
 	switch open, why := own.Writable(); {
 	case n.IsArbiter():
 		return n.Name + " is an arbiter: it only votes."
+	case r.RuleClass == decide.ClassSuspended:
+		return fmt.Sprintf("%s was the primary%s, and is suspended.", n.Name, label.Of())
 	case open:
 		return fmt.Sprintf("%s is the primary%s.", n.Name, label.Of())
 	case r.Role == fsm.RolePrimary:

@@ -80,6 +80,10 @@ func finishUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	set := fsm.ProtocolSet{Version: u.CommonVersion}
 	effect := fmt.Sprintf("The cluster switches from version %d to %d of Matriarch's node-to-node protocol. "+
 		"Nodes cannot be downgraded afterwards.", u.ClusterVersion, u.CommonVersion)
+	if u.ClusterVersion < fsm.StrictAutoProtocol && u.CommonVersion >= fsm.StrictAutoProtocol {
+		f.Ops.Notify("From this protocol version on, a primary with two or more standbys does not commit alone. " +
+			"To allow that, run 'matriarch config set strict=false' afterwards.")
+	}
 	if err := f.StopIfDryRun(c.Context, effect, set); err != nil {
 		return err
 	}
