@@ -42,6 +42,9 @@ func (r *Runner) PlanFailover(
 ) (*OperationPlan, error) {
 	to, err := r.checkFailoverCandidate(ctx, st, g, o.Candidate)
 	err = errlist.Join(o.Validate(), err)
+	if o.AcceptLoss {
+		err = errlist.Join(err, checkSurvivorCanOpen(st, g, o.Candidate))
+	}
 	if err != nil {
 		return nil, WithRefusals(err, st.State, ImmediateOperation(g.ID, fsm.Failover, o.Candidate))
 	}
@@ -81,6 +84,20 @@ func (r *Runner) checkFailoverCandidate(
 		}
 	}
 	return to, nil
+}
+
+// checkSurvivorCanOpen refuses to give up commits for a primary that the default of strict would keep closed.
+func checkSurvivorCanOpen(st view.Status, g fsm.Group, to fsm.NodeID) error {
+	couldFollow := func(n fsm.Node) bool {
+		return n.ID != to && !isSilent(st, n.ID) && !st.State.EffectiveTags(n).NoSync
+	}
+	if g.IsStrict() || st.State.MinStandbys(g, to) == 0 || isSilent(st, to) ||
+		slices.ContainsFunc(st.State.Members(g.ID), couldFollow) {
+		return nil
+	}
+	return Refusef("node %s would accept no clients, because it has no standby, and does not commit on one host;\n"+
+		"HINT: join a new standby first, or allow such commits with 'matriarch config set%s strict=false'",
+		st.State.Name(to), st.State.Label(g.ID).Flag())
 }
 
 // suggestRebuild returns the advice for a failover candidate without usable data. A restore discards commits, so it is

@@ -252,6 +252,7 @@ func TestRunbooksForOutages(t *testing.T) {
 		c.WaitPrimary(0, p, standby)
 		o.waitResolved("no-primary")
 		startAgain(p, standby)
+		mustRun(t, at, "config", "set", "--group", "0", "strict=auto")
 	})
 	followRunbook(c, "lost-majority", func(t *testing.T, o *operator) { recoverLostMajority(t, c, o) })
 }
