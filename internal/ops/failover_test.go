@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/viewtest"
+	"matriarch/test/harness/viewtest"
 )
 
 func TestOnlySurvivorNeedsConsentToCommitAlone(t *testing.T) {
