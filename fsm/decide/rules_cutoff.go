@@ -93,7 +93,12 @@ func (f GroupFacts) probesShowCutOff() bool {
 // commit. A holder that no standby has ever followed is still in its predecessor's synchronous set; see
 // standsInForHolder.
 func (f GroupFacts) canReplaceCutOffHolder(standbys []fsm.NodeID) bool {
-	canStandIn := func(id fsm.NodeID) bool { return hasElectedWAL(f.Group, f.State.Nodes[id].Report.Flushed) }
+	canStandIn := func(id fsm.NodeID) bool {
+		report := f.State.Nodes[id].Report
+		end := report.Flushed
+		end.LSN = max(end.LSN, report.Replay) // A former primary has replayed its own WAL, and has received none.
+		return hasElectedWAL(f.Group, end)
+	}
 	if slices.ContainsFunc(standbys, canStandIn) {
 		standbys = append(slices.Clone(standbys), f.Group.Lease.Holder)
 	}

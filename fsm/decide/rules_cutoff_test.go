@@ -78,4 +78,13 @@ func TestCandidateStandsInForPromotedHolder(t *testing.T) {
 	require.True(t, qualifies(200, false))
 	require.False(t, qualifies(199, false))
 	require.False(t, qualifies(200, true))
+
+	v := election(held, promoted(false))
+	standbys := []fsm.NodeID{"b", "c"}
+	require.False(t, groupFacts(v).canReplaceCutOffHolder(standbys))
+	former := v.State.Nodes["b"]
+	former.Report.Flushed = fsm.WALPosition{Timeline: 2, Epoch: ep(1), LSN: 100}
+	former.Report.Replay = 200
+	v.State.Nodes["b"] = former
+	require.True(t, groupFacts(v).canReplaceCutOffHolder(standbys))
 }

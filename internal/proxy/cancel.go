@@ -123,7 +123,8 @@ func (v *clientConn) forwardCancel() error {
 			activity := session.AwaitCancellable(v.ctx, 0, func() session.Reply {
 				return agent.AskWithin(v.ctx, session.ActivityTimeout, session.AskActivity, pid)
 			})
-			if activity != session.AwaitsStandby {
+			isUnchecked := activity == session.NoAnswer && v.l.MovesSessions // The mode pass promises nothing.
+			if activity != session.AwaitsStandby && !isUnchecked {
 				v.l.sendCancel(v.ctx, t.Addr, key, nil)
 			}
 		})

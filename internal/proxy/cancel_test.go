@@ -115,6 +115,9 @@ func TestCancelAfterDisconnectOrInModePassLeavesCommitWaiting(t *testing.T) {
 	eventually(t, "the session has ended", func() bool { return len(l.proxy.ListSessions().Sessions) == 0 })
 	l.sendPlainCancel(conn)
 	require.True(t, l.isWaiting(conn))
+	l.proxy.listeners[0].cancellable.Clear() // The request then looks like one for another node's session.
+	l.sendPlainCancel(conn)
+	require.True(t, l.isWaiting(conn))
 
 	l.agentFault.Store(nil)
 	l.certificates.Store(nil)
