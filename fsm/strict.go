@@ -59,10 +59,12 @@ func (s *State) NeedsStandby(g Group) bool { return s.MinStandbys(g, g.Lease.Hol
 
 // CountPossibleSyncStandbys counts the members that could be synchronous standbys of the given primary, apart from the
 // member except. Members that are down or stopped count. A new member counts once its first clone has reported WAL.
+// A delayed standby does not count, because it can follow a new primary only after its delay.
 func (s *State) CountPossibleSyncStandbys(g GroupID, primary, except NodeID) (count int) {
 	for _, n := range s.Members(g) {
 		n.Tags.NoSync = n.Tags.NoSync && !n.IsNoSyncForStop
-		if n.ID != primary && n.ID != except && !s.EffectiveTags(n).NoSync && n.Report.Flushed.LSN != 0 {
+		isPossible := !s.EffectiveTags(n).NoSync && n.Report.Flushed.LSN != 0 && n.Report.Delay == ""
+		if n.ID != primary && n.ID != except && isPossible {
 			count++
 		}
 	}

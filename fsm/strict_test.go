@@ -47,6 +47,7 @@ func TestMinStandbys(t *testing.T) {
 		"first clone":            {ofC(func(n *Node) { n.Report = Report{} }), 0},
 		"at the standby site":    {ofC(func(n *Node) { n.Site = "other" }), 0},
 		"cascading":              {ofC(func(n *Node) { n.Report.Cascades = true }), 1},
+		"delayed":                {ofC(func(n *Node) { n.Report.Delay = "1h" }), 0},
 		"unfinished upgrade":     {func(s *State) { s.Cluster.ActiveProtocol = 3 }, 0},
 		"undo of a takeover":     {func(s *State) { s.Cluster.Takeover.Stage = TakeoverUndoing }, 0},
 	} {
