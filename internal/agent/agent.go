@@ -280,6 +280,9 @@ func (a *Agent) shutDown(ctx context.Context) error {
 	return a.stopper.stopAfterHook(ctx)
 }
 
+// IsSuspended reports whether the node's primary is suspended, because its read lease has ended.
+func (a *Agent) IsSuspended() bool { return a.isSuspended.Load() }
+
 // StateChanged must be called for every applied Raft entry. It never blocks. It wakes the agent's main loop only if the
 // entry can change a decision.
 func (a *Agent) StateChanged(prev, next *fsm.State) {

@@ -23,6 +23,7 @@ import (
 	"matriarch/internal/node/process"
 	"matriarch/internal/site"
 	"matriarch/internal/switchover"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/util/version"
 	"matriarch/pgmanager/pgformat"
@@ -206,7 +207,8 @@ func (n *node) handleSignals(
 		if n.pg != nil {
 			go n.extendStopTimeout(handover.ReadProgress)
 		}
-		hctx, cancel := context.WithCancel(ctx)
+		// A suspended primary answers nothing, and needs the rest of its lease for a clean shutdown.
+		hctx, cancel := poll.While(ctx, func() bool { return n.pg == nil || !n.agent.IsSuspended() })
 		go func() {
 			select {
 			case <-signals:

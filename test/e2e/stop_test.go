@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -109,4 +110,28 @@ func TestOrderlyStop(t *testing.T) {
 		c.WaitHealthy()
 	})
 	w.Check()
+}
+
+// TestSuspendedPrimaryStopsCleanly stops a cluster with its primary last. A crash would empty the unlogged table.
+func TestSuspendedPrimaryStopsCleanly(t *testing.T) {
+	full.Only(t)
+	c, nodes := startThreeNodes(t)
+	setSettings(t, c, "ttl=20s")
+	p := c.WaitPrimary(0)
+	p.Exec(cluster.Database, "CREATE UNLOGGED TABLE kept AS SELECT 1 AS n")
+	for _, n := range others(nodes, p) {
+		n.Interrupt()
+	}
+	c.Eventually("the primary is suspended", func() error {
+		if !strings.Contains(p.Log(), "primary is suspended") {
+			return errors.New("its log does not say so")
+		}
+		return nil
+	})
+	p.Interrupt()
+	for _, n := range append([]*cluster.Node{p}, others(nodes, p)...) {
+		n.Start()
+	}
+	c.WaitHealthy()
+	wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM kept", 1)
 }
