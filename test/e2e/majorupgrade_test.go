@@ -663,6 +663,7 @@ func TestUninstallAndAdoptAgain(t *testing.T) {
 	c, nodes := startThreeNodes(t)
 	p := c.WaitPrimary(0)
 	p.Exec("app", "CREATE TABLE kept AS SELECT 1 AS n")
+	mustRun(t, p, "config", "set", "strict=false")
 	for _, n := range append(others(nodes, p), p) {
 		n.Interrupt()
 	}

@@ -25,9 +25,9 @@ func uninstallCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name:  "uninstall",
 		Usage: "convert this host's PostgreSQL to run without Matriarch",
-		Description: "Stop all nodes, then run this command on the node that was the last primary. PostgreSQL " +
-			"keeps its data, parameters and access rules, and commits no longer wait for a standby. Nothing is " +
-			"deleted: 'matriarch run' puts the server under Matriarch's control again.\n" +
+		Description: "Set strict=false, stop all nodes with the primary last, and run this command there. " +
+			"PostgreSQL keeps its data, parameters and access rules, and commits no longer wait for a standby. " +
+			"Nothing is deleted: 'matriarch run' puts the server under Matriarch's control again.\n" +
 			"Example: matriarch uninstall",
 		Flags: []cli.Flag{
 			cmdutil.BoolFlag("force", "continue even if this host may be missing acknowledged writes"),
