@@ -265,32 +265,32 @@ var (
 		return fmt.Sprintf("slot %s: creation is waiting for open transactions to finish; see pg_stat_activity and "+
 			"pg_prepared_xacts", slot)
 	})
+	// SlotWithoutFailover is reported only by release 0.3.0 and older ones.
 	SlotWithoutFailover = coded.Declare1(conditionCode("slot_without_failover", "slots"), func(
 		slot arg[string],
 	) string {
 		return fmt.Sprintf("slot %s does not have the flag failover, so its consumer may skip changes after a "+
-			"failover; to set the flag, disable the subscription, run ALTER SUBSCRIPTION ... SET (failover = true), "+
-			"and enable it, or see 'matriarch runbook node-warning'", slot)
+			"failover; upgrade Matriarch on this node", slot)
 	})
 	SlotUnreserved = coded.Declare1(conditionCode("slot_unreserved", "slots"), func(slot arg[string]) string {
 		return fmt.Sprintf("slot %s: the WAL that it needs is about to be removed (max_slot_wal_keep_size)", slot)
 	})
 	UnmanagedSlotLost = coded.Declare1(conditionCode("unmanaged_slot_lost", "slots"), func(slot arg[string]) string {
-		return fmt.Sprintf("slot %s, which Matriarch does not manage, has lost the WAL that it needs", slot)
+		return fmt.Sprintf("slot %s has lost the WAL that it needs", slot)
 	})
 	MoveSlotUnused = coded.Declare1(conditionCode("move_slot_unused", "slots"), func(slot arg[string]) string {
 		return fmt.Sprintf("slot %s retains WAL, but no shard move uses it; if Citus does not drop it within a "+
 			"minute, run SELECT pg_drop_replication_slot('%s')", slot, slot)
 	})
 	UnmanagedSlotIdle = coded.Declare1(conditionCode("unmanaged_slot_idle", "slots"), func(slot arg[string]) string {
-		return fmt.Sprintf("slot %s, which Matriarch does not manage, is not in use and retains WAL", slot)
+		return fmt.Sprintf("slot %s is not in use and retains WAL", slot)
 	})
 	SlotCopyOutdated = coded.Declare0(conditionCode("slot_copy_outdated", ""),
 		"the standby has a synchronized copy of a slot that the group no longer has")
 	SlotCopiesMissing = coded.Declare1(conditionCode("slot_copies_missing", "slots"), func(slots arg[string]) string {
 		return fmt.Sprintf("this standby has no usable copy of replication slot %s, so a failover to it would lose "+
-			"the slot; copying is retried automatically, can take a minute or more, and may have to wait until the "+
-			"slot's consumer advances; a standby site gets copies only in a site switchover", slots)
+			"the slot; copying is automatic, and can take a minute or more; a standby site gets copies only in a "+
+			"site switchover", slots)
 	})
 	SubscriptionsAsync = coded.Declare1(conditionCode("subscriptions_async", "slots"), func(
 		subscriptions arg[string],

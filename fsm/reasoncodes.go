@@ -296,6 +296,10 @@ var (
 	) string {
 		return fmt.Sprintf("%s: %s; retry later, or use --force to switch over without the slot", node, missing)
 	})
+	ReasonTablesSyncing = coded.Declare1(reasonCode("tables_syncing"), func(slots arg[string]) string {
+		return fmt.Sprintf("a subscriber is copying tables with these slots: %s; retry when it has finished, or use "+
+			"--force to switch over without the slots", slots)
+	})
 	ReasonMetadataPending = coded.Declare1(reasonCode("metadata_pending"), func(why arg[Reason]) string {
 		return "could not update all rows of pg_dist_node while clients were paused (Matriarch will retry): " +
 			string(why)

@@ -17,8 +17,8 @@ func init() {
 	register(keepText, SlotDrop{})
 }
 
-// Slot is a replication slot. Matriarch keeps a permanent slot on the group's primary across every change of primary.
-// The state also lists the primary's other logical slots, so that none is lost unnoticed (decision 125).
+// Slot is a replication slot that Matriarch keeps on the group's primary across every change of primary. An operator
+// adds and drops a permanent slot. Any other logical slot is listed for as long as the primary has it (decision 125).
 type Slot struct {
 	Name     string   `json:"name"`
 	Type     SlotType `json:"type"`
@@ -242,8 +242,13 @@ func (s Slot) String() string {
 // HasCopiedSlots reports whether the group has logical slots of which its standbys keep copies.
 func (g Group) HasCopiedSlots() bool {
 	return g.HasFailoverSlots() ||
-		slices.ContainsFunc(g.Slots, func(s Slot) bool { return s.Type == Logical && !s.Dropped })
+		slices.ContainsFunc(g.ListSlots(), func(s Slot) bool { return s.Type == Logical && !s.IsForTableSync() })
 }
+
+var tableSyncSlotName = regexp.MustCompile(`^pg_\d+_sync_\d+_\d+$`)
+
+// IsForTableSync reports whether a subscription uses the slot only while it copies one table.
+func (s Slot) IsForTableSync() bool { return tableSyncSlotName.MatchString(s.Name) }
 
 // HasFailoverSlots reports whether the group has slots that PostgreSQL copies to the standbys.
 func (g Group) HasFailoverSlots() bool {
@@ -265,7 +270,10 @@ func (g Group) ListLogicalSlots() (names []string) {
 	return names
 }
 
-// ListUnprotectedSlots returns the names of the given logical slots of which the standbys keep no copies.
+// SlotCopiesProtocol is the first protocol version whose standbys copy all logical slots.
+const SlotCopiesProtocol = 4
+
+// ListUnprotectedSlots returns the names of the given logical slots that have no copies before SlotCopiesProtocol.
 func (g Group) ListUnprotectedSlots(slots []Slot) (names []string) {
 	for _, s := range slots {
 		permanent, isListed := findSlot(g.Slots, s.Name)
@@ -445,7 +453,8 @@ func markUnsafeSlots(e transition, g *Group, missing []string) {
 	earlier := *g
 	earlier.Grants = g.Grants[:len(g.Grants)-1]
 	previous := earlier.LastPromotion()
-	if previous.Holder != promotion.Holder { // An earlier primary may still have an outdated slot of the same name.
+	// Before SlotCopiesProtocol, an earlier primary may still have an outdated slot of the same name.
+	if previous.Holder != promotion.Holder && e.Cluster.ActiveProtocol < SlotCopiesProtocol {
 		missing = slices.Concat(missing, g.ListUnprotectedSlots(g.OtherSlots))
 	}
 	for _, slots := range []*[]Slot{&g.Slots, &g.OtherSlots} {

@@ -228,7 +228,7 @@ func TestOtherSlots(t *testing.T) {
 		{"restart", promote("a"), "cdc+ plain flagged"},
 		{"restore", promote("a", "cdc", "plain", "flagged"), "cdc+! plain! flagged!"},
 		{"failover", then(observe(2, flagged)), "cdc+ plain! flagged"},
-		{"failover to a node with an outdated slot", promote("b"), "cdc+ plain! flagged"},
+		{"failover to a node with a copy", promote("b"), "cdc+ plain? flagged"},
 		{"created again by its consumer", then(observe(2, plain, flagged)), "cdc+ plain! flagged"},
 		{"added", append([]Command{SlotPut{Slot: plain}}, promote("b")...), "cdc+ plain+? flagged"},
 		{"added after the loss", then(SlotPut{Slot: plain}), "cdc+ plain+! flagged"},
@@ -261,6 +261,16 @@ func TestOtherSlots(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestOtherSlotsAreLostBeforeProtocol4(t *testing.T) {
+	s := stateWithSlots(t, 150004)
+	s.Cluster.ActiveProtocol = SlotCopiesProtocol - 1
+	plain := Slot{Name: "plain", Type: Logical, Database: "app", Plugin: "pgoutput"}
+	s, res := applyAll(t, s, SlotsObserved{Epoch: ep(1), Slots: []Slot{plain}}, Expire{0, ep(1)}, grantTo("b", 1, "c"),
+		promotedAt(2, 2, 400))
+	require.True(t, res.OK, res)
+	require.True(t, s.Groups[0].OtherSlots[0].WasLost())
 }
 
 func TestOtherSlotsAreBounded(t *testing.T) {

@@ -1,13 +1,12 @@
 package pgmanager
 
 import (
-	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
 
@@ -23,6 +22,8 @@ import (
 type Slots struct {
 	host     *host.Host
 	sessions *host.Sessions
+
+	fetchedSegments atomic.Int64
 }
 
 // EnsureMembers creates the physical replication slots of the group's members, and returns the names of the new slots.
@@ -113,6 +114,41 @@ func (s *Slots) Create(ctx context.Context, slot fsm.Slot) error {
 // failoverSlotsSince is the first major version of PostgreSQL whose standbys synchronize logical slots themselves.
 const failoverSlotsSince = 17
 
+// terminateConsumerSQL ends the walsender that streams from slot $1, once the session $2 waits for that slot.
+const terminateConsumerSQL = `SELECT pg_terminate_backend(r.pid)
+	FROM pg_replication_slots s JOIN pg_stat_replication r ON r.pid = s.active_pid
+	WHERE s.slot_name = $1 AND NOT s.failover AND r.state <> 'startup'
+	AND EXISTS (SELECT FROM pg_stat_activity WHERE pid = $2 AND wait_event = 'ReplicationSlotDrop')`
+
+// SetFailover sets the flag failover on a logical slot of the primary. PostgreSQL alters only an inactive slot, so a
+// streaming consumer is disconnected once. A missing slot is not an error.
+func (s *Slots) SetFailover(ctx context.Context, name string) error {
+	const undefinedObject = "42704"
+	what := "set the flag failover on replication slot " + name
+	asWALSender := func(cfg *pgx.ConnConfig) { cfg.RuntimeParams[host.ReplicationParam] = "database" }
+	c, err := s.sessions.Connect(ctx, asWALSender)
+	if err != nil {
+		return fmt.Errorf("could not %s: %w", what, err)
+	}
+	defer pgxutil.Close(c)
+	pid := c.PgConn().PID()
+	ctx, cancel := context.WithCancel(ctx)
+	terminateErr := make(chan error)
+	go func() {
+		var err error
+		for err == nil && poll.Sleep(ctx, poll.Interval) {
+			err = s.sessions.Exec(ctx, "disconnect the slot's consumer", terminateConsumerSQL, name, pid)
+		}
+		terminateErr <- err
+	}()
+	err = c.PgConn().Exec(ctx, "ALTER_REPLICATION_SLOT "+pgformat.QuoteIdent(name)+" (FAILOVER true)").Close()
+	cancel()
+	if cause := <-terminateErr; err != nil && pgxutil.State(err) != undefinedObject {
+		return fmt.Errorf("could not %s: %w", what, errors.Join(err, cause))
+	}
+	return nil
+}
+
 // Drop drops a slot unless it is active. A missing slot is not an error.
 func (s *Slots) Drop(ctx context.Context, name string) error {
 	return s.sessions.Exec(ctx, "drop replication slot "+name,
@@ -165,94 +201,6 @@ func resetXmin(ctx context.Context, c *pgx.Conn, name string, consumerLSN fsm.LS
 	}
 	_, dropErr := c.Exec(ctx, "SELECT pg_drop_replication_slot($1)", tempSlot)
 	return errors.Join(err, dropErr)
-}
-
-// CopyLogical copies logical slots from the primary into the data directory of the local standby, which must be
-// stopped. Each slot comes with the snapshot at which its decoding begins. Slots that already exist locally are
-// skipped. Both servers must have the same major version.
-func (s *Slots) CopyLogical(ctx context.Context, primary host.Upstream, names []string) error {
-	if err := s.host.Postmaster.RequireStopped(); err != nil {
-		return fmt.Errorf("cannot copy replication slots: %w", err)
-	}
-	c, err := s.sessions.ConnectTo(ctx, primary)
-	if err != nil {
-		return fmt.Errorf("could not copy replication slots: %w", err)
-	}
-	defer pgxutil.Close(c)
-	// The state files are only as recent as the last checkpoint.
-	if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
-		return fmt.Errorf("could not copy replication slots: CHECKPOINT on %s failed: %w", primary.Address(), err)
-	}
-	for _, name := range names {
-		if err := s.copySlot(ctx, c, name); err != nil {
-			return fmt.Errorf("could not copy replication slot %s from %s: %w", name, primary.Address(), err)
-		}
-		s.host.Log.Info("copied logical replication slot from the primary", "slot", name, "from", primary.Address())
-	}
-	return nil
-}
-
-func (s *Slots) copySlot(ctx context.Context, c *pgx.Conn, name string) error {
-	if !filepath.IsLocal(name) || name != filepath.Base(name) {
-		return errors.New("invalid replication slot name")
-	}
-	dir := s.host.DataPath("pg_replslot", name)
-	if s.host.Exists(dir) {
-		return nil
-	}
-	state, err := readRemoteFile(ctx, c, "pg_replslot/"+name+"/state")
-	if err != nil {
-		return err
-	}
-	restart, err := parseSlotRestartLSN(state, name)
-	if err != nil {
-		return err
-	}
-	// No snapshot is needed if no transaction was running when the slot was created.
-	snap := fmt.Sprintf("pg_logical/snapshots/%X-%X.snap", uint32(restart>>32), uint32(restart))
-	if b, err := readRemoteFile(ctx, c, snap); err == nil {
-		if err := s.host.ReplaceFile(s.host.DataPath(snap), b); err != nil {
-			return err
-		}
-	}
-	tmp := dir + ".tmp" // PostgreSQL removes a leftover *.tmp slot directory when it starts.
-	if err := s.host.RemoveAll(tmp); err != nil {
-		return err
-	}
-	if err := s.host.MakeDir(tmp, 0o700); err != nil {
-		return err
-	}
-	if err := s.host.ReplaceFile(filepath.Join(tmp, "state"), state); err != nil {
-		return err
-	}
-	return s.host.Account.Do(func() error { return host.RenameDurably(tmp, dir) })
-}
-
-// readRemoteFile reads a file of another server's data directory.
-func readRemoteFile(ctx context.Context, c *pgx.Conn, path string) (b []byte, err error) {
-	err = c.QueryRow(ctx, "SELECT pg_read_binary_file($1, 0, 16777216, true)", path).Scan(&b)
-	if err == nil && b == nil {
-		err = fmt.Errorf("file %s does not exist", path)
-	}
-	return b, err
-}
-
-// These offsets in a slot's state file are the same from PostgreSQL 14 to 16.
-const (
-	slotNameOffset    = 16
-	slotRestartOffset = 96
-)
-
-// parseSlotRestartLSN returns the restart_lsn in the contents of a slot's state file, after checking the slot's name.
-func parseSlotRestartLSN(state []byte, name string) (fsm.LSN, error) {
-	if len(state) < slotRestartOffset+8 {
-		return 0, fmt.Errorf("the slot's state file is truncated (size: %d)", len(state))
-	}
-	got, _, _ := bytes.Cut(state[slotNameOffset:slotNameOffset+pgformat.MaxName+1], []byte{0})
-	if string(got) != name {
-		return 0, fmt.Errorf("the state file belongs to another slot, %q", got)
-	}
-	return fsm.LSN(binary.NativeEndian.Uint64(state[slotRestartOffset:])), nil
 }
 
 // RemoveWhileStopped removes a slot from the data directory of the stopped server. Like PostgreSQL, it renames the

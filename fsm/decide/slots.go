@@ -3,6 +3,7 @@ package decide
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/util/message"
@@ -33,7 +34,7 @@ func (s ObservedSlot) IsLost() bool { return s.WALStatus == "lost" }
 func ListForeignSlots(observed []ObservedSlot, memberPrefix string) (slots []fsm.Slot) {
 	for _, s := range observed {
 		isOfMember := s.Type == fsm.Physical && strings.HasPrefix(s.Name, memberPrefix)
-		if !s.Temporary && !s.IsLost() && !isOfMember && !isCitusSlot(s.Name) {
+		if !s.Temporary && !s.IsLost() && !s.isBeingCreated() && !isOfMember && !isCitusSlot(s.Name) {
 			slots = append(slots, fsm.Slot{
 				Name: s.Name, Type: s.Type, Database: s.Database, Plugin: s.Plugin, Failover: s.Failover,
 			})
@@ -46,7 +47,10 @@ func ListForeignSlots(observed []ObservedSlot, memberPrefix string) (slots []fsm
 func ListMissingSlots(g fsm.Group, observed []ObservedSlot) []string {
 	return slices.DeleteFunc(g.ListLogicalSlots(), func(name string) bool {
 		s := slotNamed(observed, name)
-		return s != nil && s.Type == fsm.Logical && !s.Temporary && !s.IsLost()
+		// A slot that was created on the standby cannot have the flag failover, and is no copy of one that has it.
+		isUnrelated := s != nil && !s.Failover &&
+			slices.ContainsFunc(g.OtherSlots, func(other fsm.Slot) bool { return other.Name == name && other.Failover })
+		return s != nil && s.Type == fsm.Logical && !s.Temporary && !s.IsLost() && !isUnrelated
 	})
 }
 
@@ -58,8 +62,8 @@ func KeepsSlotCopies(s *fsm.State, g fsm.Group) bool {
 	})
 }
 
-// SlotView holds all inputs for planning the permanent replication slots of one server. A standby keeps a copy of each
-// of the primary's permanent slots, so that the slots survive a failover.
+// SlotView holds all inputs for planning the replication slots of one server. A standby keeps a copy of each of the
+// primary's permanent slots and logical slots, so that the slots survive a change of primary.
 type SlotView struct {
 	Primary   bool
 	Version   int            // Version is server_version_num.
@@ -71,10 +75,13 @@ type SlotView struct {
 	Replayed  fsm.LSN        // Replayed is a standby's replay position.
 	OldestWAL fsm.LSN        // OldestWAL is the start of a standby's contiguous WAL.
 	Feedback  bool           // hot_standby_feedback makes the primary keep this standby's catalog rows.
-	// CatalogXmins has the catalog_xmin that each of the primary's slots had when Feedback first became true.
-	CatalogXmins  map[string]uint32
+	// Protected has the confirmed_flush_lsn that each of the primary's slots had when Feedback first became true.
+	Protected     map[string]fsm.LSN
 	Ready         []string // Ready names the local slot copies that are known to work after a promotion.
+	Shared        []string // Shared names the local slots that were created on a primary, or copied from one.
 	LostOnPrimary []string // LostOnPrimary lists the logical slots that the primary has lost.
+	// IsTakingOver means that a takeover is unfinished. Patroni does not manage a slot with the flag failover.
+	IsTakingOver bool
 	// CitusIsCopying means that Citus is copying shards from this server. The move's slots are inactive meanwhile.
 	CitusIsCopying bool
 }
@@ -88,6 +95,7 @@ const (
 	SlotDrop        SlotAction = "drop"
 	SlotAdvance     SlotAction = "advance" // Advance a standby's slot to SlotStep.To.
 	SlotCopy        SlotAction = "copy"    // Copy the primary's slot, which requires a restart.
+	SlotSetFailover SlotAction = "flag"    // Set the flag failover, which disconnects the slot's consumer.
 	SlotCreated     SlotAction = "created" // Record that the slot exists.
 	SlotClearUnsafe SlotAction = "safe"    // Record that the unsafe slot is dropped.
 	SlotReady       SlotAction = "ready"   // Record that the standby's copy of the slot is usable.
@@ -102,20 +110,29 @@ type SlotStep struct {
 	To        fsm.LSN
 	Reason    string
 	Condition func(slot string) fsm.Condition // SlotReport reports this condition.
+	Delay     time.Duration                   // SlotCopy waits for so long, unless a switchover needs the copy.
 }
 
-// slotCase is the input of the slot rules for one permanent slot. Local and OnPrimary are the slot's
+// slotCopyDelay is how long a standby goes without a copy of a slot before it restarts to load one. Meanwhile the
+// consumer may drop the slot, or PostgreSQL may copy it.
+const slotCopyDelay = time.Minute
+
+// standbyDecodingVersion is the first server_version_num in which a consumer can create a logical slot on a standby.
+const standbyDecodingVersion = 160000
+
+// slotCase is the input of the slot rules for one slot. Local and OnPrimary are the slot's
 // pg_replication_slots rows on this server and on the primary. Each is nil if the slot does not exist there.
 type slotCase struct {
 	SlotView
 	Slot      fsm.Slot
 	Local     *ObservedSlot
 	OnPrimary *ObservedSlot
+
+	IsPermanent bool
 }
 
-// slotRules decide what a server does about one permanent slot. The first matching rule applies, and one without an
-// action does nothing. In order, the rules cover dropped slots and name conflicts, a primary's slots, and a standby's
-// slots.
+// slotRules decide what a server does about one slot. The first matching rule applies, and one without an action does
+// nothing. In order, the rules cover dropped slots and name conflicts, a primary's slots, and a standby's slots.
 var slotRules = []Rule[slotCase, SlotStep]{
 	{ID: "S090", When: func(c slotCase) bool { return c.Primary && c.Slot.Gone }},
 	{
@@ -125,11 +142,22 @@ var slotRules = []Rule[slotCase, SlotStep]{
 	},
 	{ID: "S110", When: func(c slotCase) bool { return c.Slot.Dropped }},
 	{
-		ID:     "S120",
-		When:   func(c slotCase) bool { return c.Local != nil && !c.Local.matches(c.Slot) },
+		ID: "S120",
+		When: func(c slotCase) bool {
+			if c.IsPermanent {
+				return c.Local != nil && !c.Local.matches(c.Slot)
+			}
+			return !c.Primary && c.Local != nil && !c.isCopy(*c.Local)
+		},
 		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotNameTaken.With},
 	},
 
+	{
+		ID:     "S160",
+		When:   slotCase.needsFailoverFlag,
+		Action: SlotStep{Do: SlotSetFailover, Reason: "the slot must survive a failover"},
+	},
+	{ID: "S170", When: func(c slotCase) bool { return c.Primary && !c.IsPermanent }},
 	{
 		ID:     "S180",
 		When:   func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local == nil },
@@ -183,18 +211,13 @@ var slotRules = []Rule[slotCase, SlotStep]{
 		When:   func(c slotCase) bool { return c.Primary && !c.Slot.Created },
 		Action: SlotStep{Do: SlotCreated, Reason: "the slot exists on the primary"},
 	},
-	{
-		ID:     "S260",
-		When:   func(c slotCase) bool { return c.Primary && c.supportsFailoverSlots() && !c.Local.Failover },
-		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotWithoutFailover.With},
-	},
 	{ID: "S290", When: func(c slotCase) bool { return c.Primary }},
 
 	{
 		ID: "S300",
 		When: func(c slotCase) bool {
 			return c.OnPrimary == nil || c.OnPrimary.IsLost() || !c.OnPrimary.matches(c.Slot) ||
-				c.Local != nil && c.Local.Synced
+				c.OnPrimary.isBeingCreated() || c.Local != nil && c.Local.Synced
 		},
 	},
 	{
@@ -205,6 +228,12 @@ var slotRules = []Rule[slotCase, SlotStep]{
 		Action: SlotStep{
 			Do: SlotDrop, Reason: "PostgreSQL did not create this slot, which blocks its copying of the primary's slot",
 		},
+	},
+	// PostgreSQL completes a copy only after the consumer has advanced, which an idle consumer never does.
+	{
+		ID:     "S315",
+		When:   func(c slotCase) bool { return c.isSyncedByPostgres() && c.Local == nil && c.OnPrimary.Failover },
+		Action: SlotStep{Do: SlotCopy, Delay: slotCopyDelay, Reason: "PostgreSQL has not copied the slot"},
 	},
 	{ID: "S320", When: slotCase.isSyncedByPostgres},
 	{
@@ -231,12 +260,15 @@ var slotRules = []Rule[slotCase, SlotStep]{
 			Reason: "this standby does not have the WAL that the slot needs, so the slot will be copied again",
 		},
 	},
-	// A copy of the slot is useless until its consumer has advanced to WAL that this standby has.
-	{ID: "S338", When: func(c slotCase) bool { return c.Local == nil && c.isMissingWALOf(*c.OnPrimary) }},
 	{
 		ID:     "S340",
 		When:   func(c slotCase) bool { return c.Local == nil && !c.isLogical() },
 		Action: SlotStep{Do: SlotCreate, Reason: "the slot exists on the primary but not on this standby"},
+	},
+	{
+		ID:     "S345",
+		When:   func(c slotCase) bool { return c.Local == nil && !c.IsPermanent },
+		Action: SlotStep{Do: SlotCopy, Delay: slotCopyDelay, Reason: "a consumer has created the slot on the primary"},
 	},
 	{
 		ID:     "S350",
@@ -255,12 +287,19 @@ var slotRules = []Rule[slotCase, SlotStep]{
 	},
 }
 
-// PlanSlots returns the steps that reconcile a server's replication slots with the group's permanent slots. It returns
-// at most one step for each slot.
+// PlanSlots returns the steps that reconcile a server's replication slots with those of the group. It returns at most
+// one step for each slot.
 func PlanSlots(v SlotView) []SlotStep {
 	var out []SlotStep
-	for _, w := range v.Wanted {
-		c := slotCase{v, w, slotNamed(v.Local, w.Name), slotNamed(v.OnPrimary, w.Name)}
+	orphans := v.orphanedSlots()
+	for _, w := range v.listCopiedSlots() {
+		if slices.ContainsFunc(orphans, func(s SlotStep) bool { return s.Slot.Name == w.Name }) {
+			continue
+		}
+		c := slotCase{v, w, slotNamed(v.Local, w.Name), slotNamed(v.OnPrimary, w.Name), v.isPermanent(w.Name)}
+		if c.Local != nil && c.Local.Synced && c.Local.Temporary { // PostgreSQL has only begun to copy the slot.
+			c.Local = nil
+		}
 		decision := evaluate(slotRules, c)
 		if step := decision.Action; step.Do != "" {
 			step.Rule = decision.Rule
@@ -268,30 +307,50 @@ func PlanSlots(v SlotView) []SlotStep {
 			out = append(out, step)
 		}
 	}
-	return append(out, v.orphanedSlots()...)
+	return append(out, orphans...)
 }
 
-// orphanedSlots returns the steps that drop slots which a standby still has from its time as primary. A failover slot
-// keeps PostgreSQL from synchronizing the new primary's slot of the same name, and is kept only while the group reports
-// that slot as lost. The slot of a shard move would retain WAL forever, because Citus cleans up only on the primary.
+// orphanedSlots returns the steps that drop a standby's logical slots that would retain WAL forever. These are the
+// copies of slots that the primary no longer has, and the slots of shard moves, which Citus drops only on the primary.
 func (v SlotView) orphanedSlots() (out []SlotStep) {
 	for _, s := range v.Local {
-		named := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name })
-		isKnown := slices.ContainsFunc(v.Others, func(other fsm.Slot) bool { return other.Name == s.Name })
-		isObsolete := slotNamed(v.OnPrimary, s.Name) != nil || !isKnown
-		if !v.Primary && s.Failover && !s.Synced && !s.Active && !named && isObsolete {
-			out = append(out, SlotStep{
-				Do: SlotDrop, Rule: "S400", Slot: fsm.Slot{Name: s.Name, Type: s.Type},
-				Reason: "the failover slot is left from this node's time as primary",
-			})
-		} else if !v.Primary && isCitusSlot(s.Name) && !s.Synced && !s.Active {
-			out = append(out, SlotStep{
-				Do: SlotDrop, Rule: "S410", Slot: fsm.Slot{Name: s.Name, Type: s.Type},
-				Reason: "the slot is left from a shard move during this node's time as primary",
-			})
+		step := SlotStep{
+			Do: SlotDrop, Slot: fsm.Slot{Name: s.Name, Type: s.Type, Database: s.Database, Plugin: s.Plugin},
+		}
+		original := slotNamed(v.OnPrimary, s.Name)
+		// A copy shows no database until the standby has replayed the creation of that database.
+		hasOriginal := original != nil && !original.IsLost() && (original.matches(step.Slot) || s.Database == "")
+		switch {
+		case v.Primary || s.Synced || s.Active:
+		case isCitusSlot(s.Name):
+			step.Rule, step.Reason = "S410", "the slot is left from a shard move during this node's time as primary"
+		case v.isCopy(s) && !hasOriginal:
+			step.Rule, step.Reason = "S400", "the primary no longer has the slot"
+		}
+		if step.Rule != "" {
+			out = append(out, step)
 		}
 	}
 	return out
+}
+
+// isCopy reports whether a standby's slot stands for a logical slot of the primary. Any other logical slot belongs to a
+// consumer that reads from this standby, and must be neither advanced nor dropped.
+func (v SlotView) isCopy(s ObservedSlot) bool {
+	return s.Type == fsm.Logical && (v.Version < standbyDecodingVersion || s.Failover ||
+		slices.Contains(v.Shared, s.Name) || slices.ContainsFunc(v.Wanted, s.matches))
+}
+
+// isPermanent reports whether a slot is permanent, or was so and no consumer has created another one of its name.
+func (v SlotView) isPermanent(name string) bool {
+	hasName := func(s fsm.Slot) bool { return s.Name == name }
+	return slices.ContainsFunc(v.Wanted, hasName) && !slices.ContainsFunc(v.Others, hasName)
+}
+
+// listCopiedSlots returns the permanent slots, including the dropped ones, and the consumers' logical slots.
+func (v SlotView) listCopiedSlots() []fsm.Slot {
+	permanent := slices.DeleteFunc(slices.Clone(v.Wanted), func(s fsm.Slot) bool { return !v.isPermanent(s.Name) })
+	return slices.Concat(permanent, slices.DeleteFunc(slices.Clone(v.Others), fsm.Slot.IsForTableSync))
 }
 
 func slotNamed(all []ObservedSlot, name string) *ObservedSlot {
@@ -308,6 +367,12 @@ func (c slotCase) isLogical() bool { return c.Slot.Type == fsm.Logical }
 // supportsFailoverSlots reports whether PostgreSQL could copy the slot to the standbys.
 func (c slotCase) supportsFailoverSlots() bool {
 	return c.isLogical() && c.Version >= fsm.FailoverSlotsVersion
+}
+
+// needsFailoverFlag reports whether this primary has a valid logical slot that PostgreSQL could copy, but does not.
+func (c slotCase) needsFailoverFlag() bool {
+	return c.Primary && c.supportsFailoverSlots() && c.Slot.Created && !c.IsTakingOver && c.Local != nil &&
+		c.Local.matches(c.Slot) && !c.Local.Failover && !c.Local.IsLost() && !c.Local.isBeingCreated()
 }
 
 // isSyncedByPostgres reports whether PostgreSQL itself copies the slot to this standby. Matriarch copies a slot without
@@ -368,17 +433,28 @@ func (c slotCase) advanceTarget() fsm.LSN {
 
 // copyBecameUsable reports whether a standby's copy of a logical slot can now be marked as ready for use after a
 // promotion. Logical decoding needs old catalog rows, so the primary must not have vacuumed them. That is certain if
-// hot_standby_feedback protects the rows now, and the primary's own slot protected them until the feedback began.
+// hot_standby_feedback protects the rows now, and the copy has reached the position from which the primary's own slot
+// protected them until the feedback began.
 func (c slotCase) copyBecameUsable() bool {
-	bound, known := c.CatalogXmins[c.Slot.Name]
-	return c.isLogical() && c.Feedback && known && !slices.Contains(c.Ready, c.Slot.Name) &&
-		int32(c.Local.CatalogXmin-bound) >= 0 //nolint:gosec // Transaction ids wrap around.
+	protected, isKnown := c.Protected[c.Slot.Name]
+	return c.isLogical() && c.Feedback && isKnown && !slices.Contains(c.Ready, c.Slot.Name) &&
+		c.Local.Confirmed >= protected
+}
+
+// ListUsableCopies returns the names of a standby's logical slots that their consumers could use after a promotion.
+func ListUsableCopies(v SlotView) (names []string) {
+	for _, s := range v.Local {
+		if !s.Temporary && !s.IsLost() && (s.Synced || slices.Contains(v.Ready, s.Name)) {
+			names = append(names, s.Name)
+		}
+	}
+	return names
 }
 
 // UnusableSlotCopies returns the copies of logical slots that a standby must drop when it becomes primary, because the
 // catalog rows that they need may have been vacuumed away.
 func UnusableSlotCopies(v SlotView) (out []fsm.Slot) {
-	for _, w := range v.Wanted {
+	for _, w := range slices.Concat(v.Wanted, v.Others) {
 		if s := slotNamed(v.Local, w.Name); s != nil && w.Type == fsm.Logical && !w.Dropped &&
 			!s.Synced && !slices.Contains(v.Ready, w.Name) {
 			out = append(out, w)
@@ -399,14 +475,8 @@ func LastServedGrant(g fsm.Group, lineage map[fsm.Timeline]fsm.Epoch) fsm.Grant 
 	return fsm.Grant{}
 }
 
-// listCopiedSlots returns the permanent slots, and the other slots that PostgreSQL copies.
-func (v SlotView) listCopiedSlots() []fsm.Slot {
-	flagged := slices.DeleteFunc(slices.Clone(v.Others), func(s fsm.Slot) bool { return !s.Failover })
-	return slices.Concat(v.Wanted, flagged)
-}
-
-// SlotsLostOnPrimary returns the names of the protected logical slots that once existed, but are now missing or
-// invalidated on this standby's primary.
+// SlotsLostOnPrimary returns the names of the logical slots that once existed, but are now missing or invalidated on
+// this standby's primary.
 func SlotsLostOnPrimary(v SlotView) (names []string) {
 	for _, w := range v.listCopiedSlots() {
 		if s := slotNamed(v.OnPrimary, w.Name); w.Type == fsm.Logical && w.Created && !w.Dropped &&
@@ -417,13 +487,13 @@ func SlotsLostOnPrimary(v SlotView) (names []string) {
 	return names
 }
 
-// CheckSlotCopies returns a condition that names the protected logical slots for which a standby has no usable copy
-// yet. Promoting the standby would lose these slots. The condition is zero if no copy is missing.
+// CheckSlotCopies returns a condition that names the logical slots for which a standby has no usable copy yet.
+// Promoting the standby would lose these slots. The condition is zero if no copy is missing.
 func CheckSlotCopies(v SlotView) fsm.Condition {
 	var out []string
+	usable := ListUsableCopies(v)
 	for _, w := range v.listCopiedSlots() {
-		s := slotNamed(v.Local, w.Name)
-		complete := s != nil && !s.Temporary && !s.IsLost() && (s.Synced || slices.Contains(v.Ready, w.Name))
+		complete := slices.Contains(usable, w.Name)
 		if w.Type == fsm.Logical && w.Created && !w.Dropped && !complete && !slices.Contains(v.LostOnPrimary, w.Name) {
 			out = append(out, w.Name)
 		}
@@ -453,6 +523,7 @@ func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 			found.Add(fsm.SlotUnreserved.With(s.Name))
 		case strings.HasPrefix(s.Name, memberPrefix):
 		case slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name && !w.Gone }):
+		case !v.Primary && v.isCopy(s):
 		case s.IsLost():
 			found.Add(fsm.UnmanagedSlotLost.With(s.Name))
 		case !s.Active && !s.Synced:
@@ -462,11 +533,11 @@ func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 	return found
 }
 
-// CheckStandbySlots returns a condition for each unused slot of another program on a standby, and one if the standby
-// has synchronized copies although the group needs none.
+// CheckStandbySlots returns a condition for each slot of another program on a standby that is unused or has the name of
+// a primary's slot, and one if the standby has synchronized copies although the group needs none.
 func CheckStandbySlots(v SlotView, memberPrefix string) fsm.Conditions {
 	found := slices.DeleteFunc(CheckPrimarySlots(v, memberPrefix), func(c fsm.Condition) bool {
-		return !c.Is(fsm.UnmanagedSlotIdle) && !c.Is(fsm.UnmanagedSlotLost)
+		return !c.Is(fsm.UnmanagedSlotIdle) && !c.Is(fsm.UnmanagedSlotLost) && !c.Is(fsm.SlotNameTaken)
 	})
 	hasCopy := slices.ContainsFunc(v.Local, func(s ObservedSlot) bool { return s.Synced })
 	if hasCopy && !(fsm.Group{Slots: v.Wanted, OtherSlots: v.Others}).HasCopiedSlots() {

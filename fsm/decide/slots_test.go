@@ -45,10 +45,10 @@ func wants(s ...fsm.Slot) []fsm.Slot            { return s }
 func TestPlanSlots(t *testing.T) {
 	const pg15, pg17 = 150004, 170002
 	// caughtUp returns the view of a PostgreSQL 15 standby whose copy of cdc is at the primary's position.
-	caughtUp := func(catalogXmin uint32, feedback bool, ready ...string) SlotView {
+	caughtUp := func(protected fsm.LSN, feedback bool, ready ...string) SlotView {
 		return SlotView{
 			Version: pg15, Wanted: wants(cdc), Local: observed(slot(cdc, 9)), OnPrimary: observed(slot(cdc, 9)),
-			Replayed: 20, CatalogXmins: map[string]uint32{"cdc": catalogXmin}, Feedback: feedback, Ready: ready,
+			Replayed: 20, Protected: map[string]fsm.LSN{"cdc": protected}, Feedback: feedback, Ready: ready,
 		}
 	}
 	for _, tc := range []struct {
@@ -68,7 +68,7 @@ func TestPlanSlots(t *testing.T) {
 		}, "S400 drop cdc"},
 		{"a former primary's failover slot that the new primary has lost", SlotView{
 			Version: pg17, Others: wants(cdc), Local: observed(slot(cdc, 9, failover)),
-		}, ""},
+		}, "S400 drop cdc"},
 		{"a later slot with the name of a dropped one", SlotView{
 			Primary: true, Wanted: wants(fsm.Slot{Name: "cdc", Dropped: true, Gone: true}),
 			Local: observed(slot(cdc, 9)),
@@ -145,7 +145,7 @@ func TestPlanSlots(t *testing.T) {
 		{
 			"primary 17, no failover slot",
 			SlotView{Primary: true, Version: pg17, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 5))},
-			"S260 report cdc",
+			"S160 flag cdc",
 		},
 		{
 			"primary 17",
@@ -199,11 +199,10 @@ func TestPlanSlots(t *testing.T) {
 			},
 			"S330 drop cdc",
 		},
-		{"standby 15, no feedback yet", caughtUp(10, false), ""},
+		{"standby 15, no feedback yet", caughtUp(9, false), ""},
 		{"standby 15, catalog rows may be gone", caughtUp(11, true), ""},
-		{"standby 15, usable", caughtUp(10, true), "S360 ready cdc to 0/9"},
-		{"standby 15, usable across xid wraparound", caughtUp(1<<32-5, true), "S360 ready cdc to 0/9"},
-		{"standby 15, already marked as ready", caughtUp(10, true, "cdc"), ""},
+		{"standby 15, usable", caughtUp(9, true), "S360 ready cdc to 0/9"},
+		{"standby 15, already marked as ready", caughtUp(9, true, "cdc"), ""},
 		{
 			"standby 17, copied",
 			SlotView{
@@ -223,7 +222,7 @@ func TestPlanSlots(t *testing.T) {
 		{
 			"standby 17, own slot that the primary does not have",
 			SlotView{Version: pg17, Wanted: wants(cdc), Local: observed(slot(cdc, 5, failover))},
-			"",
+			"S400 drop cdc",
 		},
 		{
 			"standby 17, not wanted any more",
@@ -233,9 +232,10 @@ func TestPlanSlots(t *testing.T) {
 		{
 			"standby 17, unmanaged failover slot from its time as primary",
 			SlotView{
-				Version: pg17, Local: observed(slot(cdc, 5, failover)), OnPrimary: observed(slot(cdc, 9, failover)),
+				Version: pg17, Others: wants(cdc), Local: observed(slot(cdc, 5, failover)),
+				OnPrimary: observed(slot(cdc, 9, failover)),
 			},
-			"S400 drop cdc",
+			"S310 drop cdc",
 		},
 		{
 			"standby, slot of a shard move from its time as primary",
@@ -263,6 +263,71 @@ func TestPlanSlots(t *testing.T) {
 			t.Errorf("%s: %q, want %q", tc.name, text, tc.want)
 		}
 	}
+}
+
+func TestPlanConsumerSlots(t *testing.T) {
+	const pg15, pg16, pg17 = 150004, 160002, 170002
+	tableSync := fsm.Slot{Name: "pg_16400_sync_16390_7312345678901234567", Type: fsm.Logical, Created: true}
+	view := func(version int, here, there []ObservedSlot, edits ...func(*SlotView)) SlotView {
+		v := SlotView{
+			Version: version, Others: wants(created(cdc), tableSync), Local: here, OnPrimary: there, Replayed: 20,
+		}
+		for _, edit := range edits {
+			edit(&v)
+		}
+		return v
+	}
+	primary := func(v *SlotView) { v.Primary = true }
+	shared := func(v *SlotView) { v.Shared = []string{"cdc"} }
+	takingOver := func(v *SlotView) { v.IsTakingOver = true }
+	unlisted := func(v *SlotView) { v.Others = nil }
+	droppedBefore := func(v *SlotView) { v.Wanted = wants(fsm.Slot{Name: "cdc", Dropped: true, Gone: true}) }
+	temporary := func(s *ObservedSlot) { s.Temporary = true }
+	otherPlugin := func(s *ObservedSlot) { s.Plugin = "wal2json" }
+	behind, original := observed(slot(cdc, 5)), observed(slot(cdc, 9), slot(tableSync, 9))
+	flagged := observed(slot(cdc, 9, failover))
+	for name, c := range map[string]struct {
+		view SlotView
+		want string
+	}{
+		"the primary sets the flag":           {view(pg17, original, nil, primary), "flag cdc"},
+		"not during a takeover":               {view(pg17, original, nil, primary, takingOver), ""},
+		"not on a temporary slot":             {view(pg17, observed(slot(cdc, 9, temporary)), nil, primary), ""},
+		"not before PostgreSQL 17":            {view(pg16, original, nil, primary), ""},
+		"a dropped slot is not created again": {view(pg17, nil, nil, primary), ""},
+		"a standby waits before it copies":    {view(pg15, nil, original), "copy cdc after 1m0s"},
+		"the slot is still being created":     {view(pg15, nil, observed(slot(cdc, 0))), ""},
+		"PostgreSQL cannot finish its copy": {
+			view(pg17, observed(slot(cdc, 9, synced, temporary)), flagged), "copy cdc after 1m0s",
+		},
+		"a copy advances":                    {view(pg16, behind, original, shared), "advance cdc"},
+		"also under a name that was dropped": {view(pg15, behind, original, droppedBefore), "advance cdc"},
+		"the consumer has dropped the slot":  {view(pg15, behind, nil), "drop cdc"},
+		"also while the standby was away":    {view(pg16, behind, nil, shared, unlisted), "drop cdc"},
+		"the slot has lost its WAL":          {view(pg15, behind, observed(slot(cdc, 9, lost))), "drop cdc"},
+		"the slot has another plugin now":    {view(pg15, behind, observed(slot(cdc, 9, otherPlugin))), "drop cdc"},
+		"a delayed standby is missing the database": {
+			view(pg15, observed(slot(cdc, 9, func(s *ObservedSlot) { s.Database = "" })), original), "",
+		},
+		"a standby's own slot stays":  {view(pg16, behind, nil, unlisted), ""},
+		"and is not taken for a copy": {view(pg16, behind, original), "report cdc"},
+	} {
+		var got []string
+		for _, s := range PlanSlots(c.view) {
+			text := fmt.Sprintf("%s %s", s.Do, s.Slot.Name)
+			if s.Delay > 0 {
+				text += " after " + s.Delay.String()
+			}
+			got = append(got, text)
+		}
+		require.Equal(t, c.want, strings.Join(got, ", "), name)
+	}
+	require.Equal(t, fsm.SlotCopiesMissing.With("cdc"), CheckSlotCopies(view(pg15, behind, original)))
+	require.Equal(t, wants(created(cdc)), UnusableSlotCopies(view(pg15, behind, nil)))
+	require.Empty(t, CheckStandbySlots(view(pg16, behind, nil, shared), "m_"))
+	g := fsm.Group{OtherSlots: wants(fsm.Slot{Name: "cdc", Type: fsm.Logical, Created: true, Failover: true})}
+	require.Equal(t, []string{"cdc"}, ListMissingSlots(g, behind))
+	require.Empty(t, ListMissingSlots(g, flagged))
 }
 
 func TestUnusableSlotCopies(t *testing.T) {
@@ -320,7 +385,7 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 			{Name: "unmanaged", Type: fsm.Physical},
 			{Name: "citus_shard_move_slot_1", Type: fsm.Logical, Database: "app", Plugin: "pgoutput"},
 		}
-		version := rapid.SampledFrom([]int{150000, 170000}).Draw(t, "version")
+		version := rapid.SampledFrom([]int{150000, 160000, 170000}).Draw(t, "version")
 		some := func(label string) (out []ObservedSlot) {
 			for _, s := range pool {
 				if rapid.Bool().Draw(t, label+s.Name) {
@@ -349,21 +414,20 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 				v.Wanted = append(v.Wanted, w)
 			}
 		}
-		for _, other := range pool[:3] {
+		for _, other := range pool[:1] {
 			if rapid.Bool().Draw(t, "known"+other.Name) {
 				v.Others = append(v.Others, other)
 			}
 		}
 		for _, s := range PlanSlots(v) {
 			here, there := slotNamed(v.Local, s.Slot.Name), slotNamed(v.OnPrimary, s.Slot.Name)
+			require.NotEqual(t, "unmanaged", s.Slot.Name, s)
 			wanted := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Slot.Name })
 			switch s.Do {
 			case SlotDrop:
 				require.False(t, here.Active, "%+v: %+v", s, here)
 				require.False(t, here.Synced && !v.Primary, "%+v: %+v", s, here)
-				// A former primary keeps its failover slot only while the group knows it, and the primary has lost it.
-				isKnown := slices.ContainsFunc(v.Others, func(other fsm.Slot) bool { return other.Name == here.Name })
-				isLeftOver := isCitusSlot(here.Name) || here.Failover && (there != nil || !isKnown)
+				isLeftOver := isCitusSlot(here.Name) || here.Failover || v.Version < standbyDecodingVersion
 				require.True(t, wanted || !v.Primary && isLeftOver, "%+v: %+v", s, here)
 			case SlotAdvance:
 				require.False(t, v.Primary, s)
@@ -377,7 +441,7 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 				require.False(t, s.Slot.Type == fsm.Logical && (s.Slot.Created || !v.Primary), s)
 			case SlotCopy, SlotReady:
 				require.False(t, v.Primary, s)
-				require.False(t, v.Version >= fsm.FailoverSlotsVersion && there.Failover, s)
+				require.False(t, there.Failover && (s.Do == SlotReady || s.Delay == 0), s)
 				require.Equal(t, fsm.Logical, s.Slot.Type, s)
 			}
 		}
@@ -517,7 +581,7 @@ func TestLastServedGrant(t *testing.T) {
 	}
 }
 
-func TestSlotIsNotCopiedWithoutItsWAL(t *testing.T) {
+func TestCopyNeedsItsWAL(t *testing.T) {
 	at := func(restart fsm.LSN) []ObservedSlot {
 		s := slot(cdc, 50)
 		s.Restart = restart
@@ -527,7 +591,7 @@ func TestSlotIsNotCopiedWithoutItsWAL(t *testing.T) {
 		here, there []ObservedSlot
 		want        SlotAction
 	}{
-		"the slot begins before the standby's WAL": {nil, at(15), ""},
+		"the slot begins before the standby's WAL": {nil, at(15), SlotCopy},
 		"the consumer has advanced":                {nil, at(16), SlotCopy},
 		"a copy begins before the standby's WAL":   {at(15), at(40), SlotDrop},
 		"a copy has its WAL":                       {at(16), at(40), ""},

@@ -203,7 +203,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	if a.cfg.ProbeAsClient != nil {
 		wg.Go(func() { a.clients.Run(ctx) })
 	}
-	wg.Go(func() { slotKeeper{a.env, a.cfg.Slots, a.cfg.Jobs}.run(ctx) })
+	slots := &slotKeeper{env: a.env, pg: a.cfg.Slots, jobs: a.cfg.Jobs}
+	wg.Go(func() { slots.run(ctx) })
 	err := a.loop(ctx)
 	cancel()
 	if a.jobs.current != nil {

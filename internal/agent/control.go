@@ -39,7 +39,7 @@ func (c *controlPlane) topology(s *fsm.State) Topology {
 		Security: settings.PostgresTLS, Parameters: s.ParametersOf(c.self, c.revision.target.Load()),
 		Backups: settings.Backups, ClosedByDefault: settings.ClosedByDefault,
 		Incarnation: s.Cluster.Incarnation, Index: s.Index, SlotsTTL: settings.MemberSlotsTTL,
-		SiteFailover: s.Cluster.Sites.Failover.Incarnation,
+		SiteFailover: s.Cluster.Sites.Failover.Incarnation, TakeoverStage: s.Cluster.Takeover.Stage,
 	}
 }
 
@@ -113,6 +113,8 @@ type Topology struct {
 	Security   fsm.LinkSecurity // how connections between servers authenticate
 	Parameters fsm.Parameters   // what operators have set for this node's server
 	Backups    fsm.Backups
+
+	TakeoverStage fsm.TakeoverStage
 
 	// ClosedByDefault makes the default pg_hba.conf rules require TLS, and excludes Matriarch's roles from rules for
 	// all users.

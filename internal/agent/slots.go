@@ -14,22 +14,24 @@ import (
 	"matriarch/pgmanager/pgformat"
 )
 
-// slotInterval is the time between two reconciliations of the permanent replication slots. After a failover, a slot's
+// slotInterval is the time between two reconciliations of the replication slots. After a failover, a slot's
 // consumer may again receive the changes that it confirmed within the last interval.
 const slotInterval = 2 * time.Second
 
 // retentionStep is how many bytes of WAL the retention slot must retain before it is worth advancing.
 const retentionStep = 1 << 20
 
-// slotKeeper maintains the group's permanent replication slots, and advances the retention slot and the unused slots of
+// slotKeeper maintains the group's slots and their copies, and advances the retention slot and the unused slots of
 // cascading standbys. It runs in the background, so it delays no decision. It sends no query if there is nothing to do.
 type slotKeeper struct {
 	*env
 	pg   SlotManager
 	jobs *jobwatch.Tracker
+
+	hadSlots bool // The last reconciliation found slots, so one more must clean up after them.
 }
 
-func (k slotKeeper) run(ctx context.Context) {
+func (k *slotKeeper) run(ctx context.Context) {
 	lastLogged := ""
 	for poll.Tick(ctx, slotInterval) {
 		err := k.reconcile(ctx)
@@ -46,7 +48,7 @@ func (k slotKeeper) run(ctx context.Context) {
 
 // reconcile updates the replication slots once. It does nothing while a job is running, or unless the server is the
 // primary or a standby of the group's current epoch.
-func (k slotKeeper) reconcile(ctx context.Context) error {
+func (k *slotKeeper) reconcile(ctx context.Context) error {
 	snap, s := k.snapshot.Load(), k.control.State()
 	if snap == nil || snap.View.Job != "" || !snap.View.PG.Reachable {
 		return nil
@@ -61,7 +63,7 @@ func (k slotKeeper) reconcile(ctx context.Context) error {
 	retainsWAL := slices.ContainsFunc(snap.Observed.Slots, func(slot decide.ObservedSlot) bool {
 		return slot.Name == pgformat.RetentionSlot && slot.Retained >= retentionStep
 	})
-	if !isOpen || !hasSlots && !hasCascade && !retainsWAL {
+	if !isOpen || !hasSlots && !k.hadSlots && !hasCascade && !retainsWAL {
 		return nil
 	}
 	isCurrent := (v.PG.Streaming || v.Conf.NoStream) && v.Conf.Epoch == g.Epoch
@@ -71,6 +73,7 @@ func (k slotKeeper) reconcile(ctx context.Context) error {
 	if !isCurrent {
 		return nil
 	}
+	k.hadSlots = hasSlots
 	commands, err := k.pg.ReconcileSlots(ctx, k.control.topology(s), primary)
 	for _, cmd := range commands {
 		err = cmp.Or(err, k.control.submit(ctx, cmd))

@@ -18,3 +18,15 @@ var WaitOpen = rpc.Declare(rpc.Call[fsm.Epoch, rpc.None]{
 	Name: "wait_open", Timeout: 2 * time.Second,
 	Purpose: "wait until a new primary accepts writes", Allowed: rpc.DatabaseNode,
 })
+
+// CopySlots asks a standby to copy the logical slots of the primary of an epoch without delay. It returns at once.
+var CopySlots = rpc.Declare(rpc.Call[fsm.Epoch, SlotCopies]{
+	Name: "copy_slots", Timeout: 2 * time.Second,
+	Purpose: "copy the primary's logical slots before a switchover", Allowed: rpc.DatabaseNode,
+})
+
+// SlotCopies is the answer to CopySlots.
+type SlotCopies struct {
+	Usable          []string `json:"usable,omitempty"` // the copies that would work after a promotion
+	FetchedSegments int64    `json:"fetched_segments"` // grows while the standby fetches the WAL of other slots
+}

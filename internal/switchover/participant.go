@@ -20,9 +20,13 @@ type participant struct{ pg *pgmanager.Instance }
 
 // HandleCalls registers the handlers of the RPCs with which the Raft leader prepares the old and the new primary for a
 // switchover.
-func HandleCalls(r *rpc.Router, pg *pgmanager.Instance) {
+func HandleCalls(r *rpc.Router, pg *pgmanager.Instance, requestSlotCopies func(fsm.Epoch) ([]string, int64)) {
 	admin.Checkpoint.Handle(r, rpc.NoRequest(participant{pg}.checkpoint))
 	WaitReplay.Handle(r, participant{pg}.awaitPosition)
+	CopySlots.Handle(r, func(_ context.Context, e fsm.Epoch) (copies SlotCopies, _ error) {
+		copies.Usable, copies.FetchedSegments = requestSlotCopies(e)
+		return copies, nil
+	})
 }
 
 // checkpoint prepares the server's shutdown, and returns its WAL position.

@@ -69,14 +69,15 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 		if err != nil {
 			return "", err
 		}
-		if !g.Op.Force && !g.Op.FromUnhealthy {
-			err = checkSlotsCopied(s.Nodes[to])
-			if g.Op.By.Kind != fsm.AuthorNodeStop { // The failover after a refusal would have the same effects.
-				err = errlist.Join(err, pl.checkSlotsProtected(ctx, s, g), ops.CheckCollation(s, to))
-			}
+		// After a refusal to a stopping node, the failover would have the same effects.
+		if !g.Op.Force && !g.Op.FromUnhealthy && g.Op.By.Kind != fsm.AuthorNodeStop {
+			err = errlist.Join(pl.checkSlots(ctx, s, g), ops.CheckCollation(s, to))
 		}
 		if err != nil {
 			return "", errlist.Join(err, pl.checkReportedReplay(ctx, s, g, to))
+		}
+		if err := pl.awaitSlotCopies(ctx, s, g, to); err != nil {
+			return "", err
 		}
 	}
 	if g.Op.Kind == fsm.Restart {
@@ -94,6 +95,9 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 		s = pl.Env.State()
 		pl.prepareSessions(ctx, s, g, to)
 		err = pl.prepareServers(ctx, s, g, to)
+	}
+	if err == nil && g.Op.Kind == fsm.Switchover { // A consumer may have created a slot during the checkpoints.
+		err = pl.awaitSlotCopies(ctx, s, g, to)
 	}
 	return to, err
 }
@@ -117,34 +121,6 @@ func limitIfRefused(ctx context.Context, err error) (context.Context, context.Ca
 type refusal struct{ fsm.Reason }
 
 func (r refusal) Error() string { return r.String() }
-
-// checkSlotsCopied returns an error if a switchover candidate does not yet have a copy of each of the primary's logical
-// replication slots.
-func checkSlotsCopied(candidate fsm.Node) error {
-	if decide.MissesSlotCopies(candidate) {
-		return refusal{fsm.ReasonSlotsNotCopied.With(candidate.Name,
-			candidate.Report.Conditions.Find(fsm.SlotCopiesMissing))}
-	}
-	return nil
-}
-
-// slotQueryTimeout limits the query for the primary's slots.
-const slotQueryTimeout = 2 * time.Second
-
-// checkSlotsProtected returns an error if the primary has logical slots of which the standbys keep no copies. It asks
-// the server, because the cluster state lists a new slot only after a few seconds.
-func (pl Planner) checkSlotsProtected(ctx context.Context, s *fsm.State, g fsm.Group) error {
-	ctx, cancel := context.WithTimeout(ctx, slotQueryTimeout)
-	defer cancel()
-	slots, err := pl.ListSlots(ctx, s.Nodes[g.Lease.Holder])
-	if err != nil { // A switchover may be the remedy for a primary that refuses sessions.
-		slots = g.OtherSlots
-	}
-	if names := g.ListUnprotectedSlots(slots); len(names) > 0 {
-		return refusal{fsm.ReasonSlotsUnprotected.With(message.List(names))}
-	}
-	return nil
-}
 
 // candidateTimeout is how long the choice of a switchover candidate waits for members that have sent no recent
 // keepalive, or have not yet reported that they follow the current primary.
@@ -315,8 +291,7 @@ func (pl Planner) DryRun(ctx context.Context, q leader.SwitchoverCheck) (fsm.Nod
 	ctx, cancelChecks := limitIfRefused(ctx, err)
 	defer cancelChecks()
 	if !q.Force {
-		err = errlist.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkSlotsProtected(ctx, s, g),
-			ops.CheckCollation(s, to))
+		err = errlist.Join(err, pl.checkSlots(ctx, s, g), ops.CheckCollation(s, to))
 	}
 	return to, cmp.Or(errlist.Join(err, pl.previewPause(ctx, l.Term(), s, q)), ctx.Err())
 }

@@ -557,7 +557,7 @@ var problemCases = []struct {
 	},
 	{
 		"slots",
-		"work1-2: slot x, which Matriarch does not manage, is not in use and retains WAL", 0,
+		"work1-2: slot x is not in use and retains WAL", 0,
 		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.UnmanagedSlotIdle.With("x")) })),
 	},
 	{

@@ -52,13 +52,6 @@ func DescribeSlotLoss(group fsm.GroupLabel, names []string) []string {
 }
 
 func (f *problemFinder) checkSlots(g fsm.Group) {
-	for _, name := range g.ListUnprotectedSlots(g.OtherSlots) {
-		if len(f.st.State.Members(g.ID)) > 1 {
-			p := f.add("slots", g.ID, "", "logical slot %s%s would not survive a failover", name,
-				f.st.State.Label(g.ID).Of())
-			p.Step = NextStep{Command: fmt.Sprintf("matriarch slots add %s%s", name, f.st.State.Label(g.ID).Flag())}
-		}
-	}
 	for _, s := range g.ListSlots() {
 		if s.IsUnsafe() {
 			p := f.add(problemSlotUnsafe, g.ID, "", "slot %s%s is unsafe", s.Name, f.st.State.Label(g.ID).Of())

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -217,7 +216,7 @@ func (c *Cloner) copyUnarchivedWAL(ctx context.Context, source host.Upstream, di
 			if len(name) == len(first) && name[8:] >= first[8:] { // The clone will stream this segment.
 				continue
 			}
-			if err := c.fetchWALFile(ctx, conn, name, path); err != nil {
+			if err := c.Host.FetchWALFile(ctx, conn, name, path); err != nil {
 				return fmt.Errorf("could not fetch WAL file %s: %w", name, err)
 			}
 		}
@@ -230,36 +229,4 @@ func (c *Cloner) copyUnarchivedWAL(ctx context.Context, source host.Upstream, di
 		}
 	}
 	return nil
-}
-
-// fetchChunkSize is how many bytes of a WAL file are fetched at once.
-const fetchChunkSize = 4 << 20
-
-// fetchWALFile copies a WAL file from another server.
-func (c *Cloner) fetchWALFile(ctx context.Context, conn *pgx.Conn, name, to string) error {
-	part := to + ".part"
-	defer c.Host.RemoveFile(part) //nolint:errcheck // After success the file has been renamed.
-	for at := int64(0); ; at += fetchChunkSize {
-		var b []byte
-		if err := conn.QueryRow(ctx, "SELECT pg_read_binary_file('pg_wal/' || $1, $2, $3)", name, at,
-			fetchChunkSize).Scan(&b); err != nil {
-			return err
-		}
-		err := c.Host.Account.Do(func() error { return writeAt(part, at, b) })
-		if err != nil {
-			return err
-		}
-		if len(b) < fetchChunkSize {
-			return c.Host.Account.Do(func() error { return host.RenameDurably(part, to) })
-		}
-	}
-}
-
-func writeAt(path string, at int64, b []byte) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.WriteAt(b, at)
-	return errors.Join(err, f.Sync(), f.Close())
 }

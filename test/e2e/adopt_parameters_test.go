@@ -166,7 +166,7 @@ func TestAdoptionSurvivesSwitchover(t *testing.T) {
 			return nil
 		})
 	}
-	awaitOutput("n1: slot db2, which Matriarch does not manage", true, "slots", "list")
+	awaitOutput("n1: slot db2 is not in use", true, "slots", "list")
 	mustRun(t, l.Node, "slots", "drop", "db2")
 	awaitOutput(`"db2"`, false, "slots", "list", "--output", "json")
 

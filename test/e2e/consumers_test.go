@@ -42,6 +42,7 @@ func TestConsumersContinueOrAreReported(t *testing.T) {
 		operate func(*consumerLab) (reported []string)
 	}{
 		{"switchover", startConsumerLab, (*consumerLab).switchOver},
+		{"reboot", startConsumerLab, (*consumerLab).reboot},
 		{"failover", startConsumerLab, (*consumerLab).failOver},
 		{"restart", startConsumerLab, (*consumerLab).restart},
 		{"restore", startConsumerLab, (*consumerLab).restore},
@@ -89,12 +90,11 @@ func subscribeTo(c *cluster.Cluster, members ...*cluster.Node) *consumerLab {
 		l.slots = append(l.slots, flaggedSlot)
 		l.Subscribe(flaggedSlot, "failover = true")
 	}
-	l.awaitCopies()
 	return l
 }
 
-// awaitCopies waits until the cluster knows all slots, and the standbys of the active site could keep the protected
-// ones. A copy becomes usable only after the slot has passed a checkpoint.
+// awaitCopies waits until the cluster knows all slots, and the standbys of the active site could keep them.
+// Checkpoints let PostgreSQL finish its copies sooner.
 func (l *consumerLab) awaitCopies() {
 	l.WaitState("the standbys have copied the slots", func(st view.Status) error {
 		p, g := l.WaitPrimary(0), st.State.Groups[0]
@@ -106,13 +106,12 @@ func (l *consumerLab) awaitCopies() {
 			return fmt.Errorf("the cluster is unhealthy, or knows only the slots %v", known)
 		}
 		const count = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary"
-		want := len(known) - len(g.ListUnprotectedSlots(g.OtherSlots))
 		for _, n := range st.State.Members(0) {
 			if n.ID == p.ID() || st.State.IsPassive(n) {
 				continue
 			}
 			got, err := cluster.Query[int](l.Named(n.Name), "postgres", count)
-			if got < want || decide.MissesSlotCopies(n) {
+			if got < len(known) || decide.MissesSlotCopies(n) {
 				return errors.Join(err, fmt.Errorf("%s has %d copies: %v", n.Name, got, n.Report.Conditions))
 			}
 		}
@@ -155,29 +154,71 @@ func (l *consumerLab) wantNamed(r cluster.Result, slots ...string) {
 	}
 }
 
+// switchOver moves the primary twice, at once after the slots were created. One more slot has no consumer, and needs
+// WAL and catalog rows that the standbys no longer have a reason to keep.
 func (l *consumerLab) switchOver() []string {
 	p := l.WaitPrimary(0)
-	l.wantNamed(p.CLI("status"), "matriarch slots add "+plainSlot)
-	wantRefusal(l.T, p.CLI("switchover", "--dry-run"), "would miss changes: "+plainSlot+";")
-	p.Exec(cluster.Database, "SELECT pg_create_logical_replication_slot('recent', 'pgoutput')")
-	wantRefusal(l.T, p.CLI("switchover", "--yes"), "recent")
-	p.Exec(cluster.Database, "SELECT pg_drop_replication_slot('recent')")
-	l.awaitCopies()
-	l.wantNamed(runCommand(l.Cluster, p, "switchover", "--yes", "--force"), plainSlot)
-	return []string{plainSlot}
+	l.createIdleSlot(p)
+	const tableSync = "pg_1_sync_2_3"
+	p.Exec(cluster.Database, "SELECT pg_create_logical_replication_slot('"+tableSync+"', 'pgoutput')")
+	wantRefusal(l.T, p.CLI("switchover", "--dry-run"), "copying tables with these slots: "+tableSync)
+	p.Exec(cluster.Database, "SELECT pg_drop_replication_slot('"+tableSync+"')")
+	clone := others(l.Nodes, p)[0]
+	runCommand(l.Cluster, p, "reinit", clone.Name, "--wait", "--yes")
+	for _, candidate := range []*cluster.Node{clone, p} {
+		l.WaitHealthy()
+		runCommand(l.Cluster, p, "switchover", "--candidate", candidate.Name, "--yes")
+		l.checkIdleSlot(candidate)
+	}
+	p.Exec(cluster.Database, "SELECT pg_drop_replication_slot('idle')")
+	for _, n := range l.Nodes {
+		waitNumber(l.Cluster, n, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'idle'", 0)
+	}
+	return nil
 }
 
-// failOver also creates the lost slot again at once, as Debezium does.
+// createIdleSlot creates a slot with two unread rows, and changes the catalogs between and after them.
+func (l *consumerLab) createIdleSlot(p *cluster.Node) {
+	p.Exec(cluster.Database, "CREATE TABLE unread (n int)",
+		"SELECT pg_create_logical_replication_slot('idle', 'test_decoding')", "INSERT INTO unread VALUES (1)",
+		"ALTER TABLE unread ADD m int", "INSERT INTO unread VALUES (2)", "DROP TABLE unread",
+		"VACUUM FULL pg_class", "VACUUM FULL pg_attribute", "SELECT pg_switch_wal()", "CHECKPOINT")
+}
+
+func (l *consumerLab) checkIdleSlot(p *cluster.Node) {
+	const unread = "SELECT count(*) FROM pg_logical_slot_peek_changes('idle', NULL, NULL) " +
+		"WHERE data LIKE 'table public.unread: INSERT%'"
+	waitNumber(l.Cluster, p, unread, 2)
+}
+
+// reboot stops the primary's node at once after the slots were created.
+func (l *consumerLab) reboot() []string {
+	old := l.WaitPrimary(0)
+	l.createIdleSlot(old)
+	old.Interrupt()
+	l.checkIdleSlot(l.WaitPrimary(0, old))
+	old.Start()
+	l.WaitHealthy()
+	return nil
+}
+
 func (l *consumerLab) failOver() []string {
 	old := l.WaitPrimary(0)
+	l.createIdleSlot(old)
+	slots := l.slots
+	l.slots = append(slices.Clone(slots), "idle")
+	l.awaitCopies()
+	l.slots = slots
 	old.PowerOff()
-	l.WaitPrimary(0, old).Exec(cluster.Database, "SELECT pg_create_logical_replication_slot('plain', 'pgoutput')")
+	next := l.WaitPrimary(0, old)
+	l.checkIdleSlot(next)
 	old.Start()
 	l.WaitHealthy()
 	if l.hasFailoverSlots {
-		return []string{plainSlot}
+		return nil
 	}
-	return []string{plainSlot, permanentSlot}
+	runCommand(l.Cluster, next, "slots", "reset", "idle", "--keep")
+	return l.slots
 }
 
 // restart also drops all slots after a switchover, which must leave no copy.
@@ -188,14 +229,11 @@ func (l *consumerLab) restart() []string {
 		l.AwaitEqualRows(slot)
 	}
 	l.resolveReports(nil)
-	runCommand(l.Cluster, p, "slots", "add", plainSlot)
-	l.awaitCopies()
 	runCommand(l.Cluster, p, "switchover", "--yes")
 	runCommand(l.Cluster, p, "slots", "drop", permanentSlot)
-	runCommand(l.Cluster, p, "slots", "drop", plainSlot)
 	for _, slot := range l.slots {
 		l.Exec(slot, "ALTER SUBSCRIPTION "+slot+" DISABLE")
-		if slot == flaggedSlot {
+		if slot != permanentSlot {
 			l.Exec(slot, "DROP SUBSCRIPTION "+slot)
 		}
 	}
@@ -214,6 +252,7 @@ func (l *consumerLab) restart() []string {
 
 func (l *consumerLab) restore() []string {
 	needsPgBackRest(l.T)
+	l.awaitCopies()
 	p := l.WaitPrimary(0)
 	runCommand(l.Cluster, p, "config", "set", "backup=pgbackrest")
 	waitBackups(l.Cluster, 1)
@@ -232,7 +271,7 @@ func startAdoptedConsumerLab(t *testing.T) *consumerLab {
 		Cluster: c, Subscriber: subscriber.Start(c, "shop", old.Node, c.NewNode("n2", 0)), slots: []string{plainSlot},
 	}
 	l.Subscribe(plainSlot, "create_slot = true")
-	l.wantNamed(cluster.Result{Err: old.adopt(c, longLease)}, "'matriarch slots add "+plainSlot+"'")
+	old.adopt(c, longLease)
 	old.Start()
 	return l
 }
@@ -240,11 +279,9 @@ func startAdoptedConsumerLab(t *testing.T) *consumerLab {
 func (l *consumerLab) keepAdoptedSlot() []string {
 	p, standby := l.WaitPrimary(0), l.Named("n2")
 	l.AwaitEqualRows(plainSlot)
-	runCommand(l.Cluster, p, "slots", "add", plainSlot)
 	wantExitZero(l.T, standby.JoinOnly(l.Token, p.Peer()))
 	standby.Start()
 	l.WaitHealthy()
-	l.awaitCopies()
 	runCommand(l.Cluster, p, "switchover", "--yes")
 	return nil
 }
@@ -288,10 +325,6 @@ func startSiteConsumerLab(t *testing.T) *consumerLab {
 }
 
 func (l *consumerLab) switchSiteOver() []string {
-	p := l.WaitPrimary(0)
-	wantRefusal(l.T, p.CLI("site", "switchover", "--to", "b", "--yes"), "matriarch slots add "+plainSlot)
-	runCommand(l.Cluster, p, "slots", "add", plainSlot)
-	l.awaitCopies()
 	l.sites.switchOver("b")
 	return nil
 }
@@ -316,6 +349,7 @@ func startOldConsumerLab(t *testing.T) *consumerLab {
 	u := startOldGroup(t)
 	l := subscribeTo(u.Cluster, u.Nodes...)
 	l.upgrades = u
+	l.awaitCopies()
 	return l
 }
 

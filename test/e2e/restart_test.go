@@ -43,28 +43,22 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 	})
 
 	c.Run("a switchover names the unlogged table", func(t *testing.T) {
-		// A standby's copy of the slot may become complete only when the consumer advances.
 		consumeChanges(t, primary, 1)
 		waitSlots(t, c, nodes)
 		r := primary.CLI("switchover", "--dry-run")
 		require.Contains(t, r.Out+r.Err, "cache")
 	})
 
-	c.Run("a clone gets no copy of a slot that starts before its WAL", func(t *testing.T) {
+	c.Run("a clone gets a copy of a slot that starts before its WAL", func(t *testing.T) {
 		standby := others(nodes, primary)[0]
 		for range 2 {
 			primary.Exec(cluster.Database, "INSERT INTO cdc VALUES (2)", "SELECT pg_switch_wal()")
 		}
 		mustRun(t, primary, "reinit", standby.Name, "--wait", "--yes")
 		c.WaitHealthy()
-		waitListContains(c, primary, "no usable copy of replication slot cdc")
-		if r := primary.CLI("switchover", "--candidate", standby.Name, "--yes"); r.Code == 0 {
-			t.Fatalf("a switchover to the clone: %+v", r)
-		}
-		c.Eventually("the consumer has reached the clone's WAL, and the slot is copied", func() error {
-			primary.Exec(cluster.Database, "CHECKPOINT", "SELECT pg_logical_slot_get_changes('cdc', null, null)")
+		c.Eventually("the slot is copied", func() error {
 			_, err := cluster.Query[string](standby, "postgres",
-				"SELECT plugin::text FROM pg_replication_slots WHERE slot_name = 'cdc'")
+				"SELECT plugin::text FROM pg_replication_slots WHERE slot_name = 'cdc' AND NOT temporary")
 			return err
 		})
 		waitSlots(t, c, nodes)

@@ -126,8 +126,8 @@ func TestSlots(t *testing.T) {
 		c.Eventually("list reports the lost slots, except the slot of Citus", func() error {
 			r := p.CLI("list")
 			if !strings.Contains(r.Out, "slot cdc: the WAL that it needs has been removed") ||
-				!strings.Contains(r.Out, "slot unmanaged, which Matriarch does not manage, has lost") ||
-				strings.Contains(r.Out, "citus_shard_move_slot_1, which") {
+				!strings.Contains(r.Out, "slot unmanaged has lost") ||
+				strings.Contains(r.Out, "citus_shard_move_slot_1 has lost") {
 				return fmt.Errorf("%s%s", r.Out, r.Err)
 			}
 			return nil

@@ -173,7 +173,7 @@ func (ob *Observer) addStandbyFacts(
 	}
 	pg.CopySlots = ob.slots.needsRestart(t)
 	out.Conditions.Add(ob.slots.checkSlotCopies(t, o))
-	out.Conditions.Add(decide.CheckStandbySlots(newSlotView(t, o), pgformat.SlotPrefix)...)
+	out.Conditions.Add(decide.CheckStandbySlots(ob.slots.slotViewForReport(t, o), pgformat.SlotPrefix)...)
 	if o.ReplayPaused { // PostgreSQL pauses replay if a limit such as max_connections is lower than on the primary.
 		var err error
 		pg.LimitsTooLow, err = ob.pg.Settings.LimitsTooLow(ctx)

@@ -1,6 +1,7 @@
 package pgadapter
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -24,7 +25,11 @@ const (
 	slotRestartStagger = 5 * time.Second
 	// slotCopyRetryDelay is the least time between two restarts of one standby to copy slots.
 	slotCopyRetryDelay = time.Minute
-	reconcileTimeout   = 10 * time.Second
+	// urgentCopyRetryDelay replaces slotCopyRetryDelay while a switchover waits for the copies.
+	urgentCopyRetryDelay = 10 * time.Second
+	// copyRequestDuration is how long a standby hurries after a switchover has last asked for its copies.
+	copyRequestDuration = 3 * time.Second
+	reconcileTimeout    = 10 * time.Second
 )
 
 // SlotManager maintains the replication slots of the local server. It implements agent.SlotManager.
@@ -34,10 +39,15 @@ type SlotManager struct {
 	retention retentionTracker // Only ReconcileSlots uses this field.
 
 	mu            sync.Mutex
-	boundsEpoch   fsm.Epoch         // the epoch in which bounds was collected
-	bounds        map[string]uint32 // each primary slot's catalog_xmin when this standby's feedback was first seen
-	missing       []string          // the logical slots to copy at the next start
-	abandoned     []string          // the synchronized slots to remove at the next start
+	boundsEpoch   fsm.Epoch            // the epoch in which bounds was collected
+	bounds        map[string]fsm.LSN   // each primary slot's position when this standby's feedback was first seen
+	absentSince   map[string]time.Time // when each logical slot was first found to have no copy
+	requestedAt   time.Time            // when a switchover last asked for the copies
+	usable        []string             // the copies that would work after a promotion
+	usableEpoch   fsm.Epoch            // the epoch in which usable was collected
+	shared        []string             // the last value of SlotView.Shared
+	missing       []string             // the logical slots to copy at the next start
+	abandoned     []string             // the synchronized slots to remove at the next start
 	missingSince  time.Time
 	lastCopy      time.Time
 	creating      map[string]bool  // the logical slots whose creation waits for open transactions
@@ -46,9 +56,8 @@ type SlotManager struct {
 	lostOnPrimary []string         // the logical slots that the primary has lost
 }
 
-// ReconcileSlots creates, advances and drops the group's permanent slots, which are the replication slots that must
-// survive a failover. It runs on the primary and on standbys. It returns the Raft commands that record the results in
-// the cluster state.
+// ReconcileSlots creates, advances and drops the replication slots that must survive a change of primary. It runs on
+// the primary and on standbys. It returns the Raft commands that record the results in the cluster state.
 func (m *SlotManager) ReconcileSlots(
 	agentCtx context.Context, t agent.Topology, primary fsm.Node,
 ) (commands []fsm.Command, err error) {
@@ -60,10 +69,11 @@ func (m *SlotManager) ReconcileSlots(
 	}
 	idleErr := m.advanceIdleSlots(ctx, t, o)
 	v := newSlotView(t, o)
+	markErr := m.addSharedSlots(&v)
 	var abandoned []string
 	switch conf := m.conf.AppliedConf(); {
-	case len(v.Wanted) == 0 && !t.Group.HasFailoverSlots() &&
-		!slices.ContainsFunc(v.Local, func(s decide.ObservedSlot) bool { return s.Failover }):
+	case len(v.Wanted) == 0 && (v.Primary || len(v.Others) == 0 &&
+		!slices.ContainsFunc(v.Local, func(s decide.ObservedSlot) bool { return s.Type == fsm.Logical })):
 	case v.Primary:
 		v.Databases, err = m.pg.Roles.ListDatabases(ctx)
 	case conf.NoStream || conf.NoSlot: // Such a standby sends no feedback, so copies of slots would only retain WAL.
@@ -84,13 +94,39 @@ func (m *SlotManager) ReconcileSlots(
 	}
 	m.mu.Lock()
 	m.databases, m.lostOnPrimary = v.Databases, v.LostOnPrimary
-	m.abandoned = abandoned
+	m.abandoned, m.shared = abandoned, v.Shared
 	m.mu.Unlock()
 	if err != nil {
-		return nil, errors.Join(idleErr, err)
+		return nil, errors.Join(idleErr, markErr, err)
 	}
-	commands, err = m.executeSlotSteps(ctx, agentCtx, t.Group, v)
-	return commands, errors.Join(idleErr, err)
+	commands, err = m.executeSlotSteps(ctx, agentCtx, t.Group, primary, v)
+	return commands, errors.Join(idleErr, markErr, err)
+}
+
+// addSharedSlots sets v.Shared. On a primary, it first marks the new logical slots as shared.
+func (m *SlotManager) addSharedSlots(v *decide.SlotView) (err error) {
+	for _, s := range v.Local {
+		switch {
+		case s.Type != fsm.Logical || s.Temporary:
+		case m.pg.Slots.IsShared(s.Name):
+			v.Shared = append(v.Shared, s.Name)
+		case v.Primary:
+			err = errors.Join(err, m.pg.Slots.MarkShared(s.Name))
+		}
+	}
+	return err
+}
+
+// RequestCopies makes this standby copy the missing logical slots without the usual delay. It returns the copies that
+// are usable after the primary of epoch e, and a counter that grows while the standby fetches WAL for the others.
+func (m *SlotManager) RequestCopies(e fsm.Epoch) (usable []string, progress int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.requestedAt = time.Now()
+	if m.usableEpoch == e {
+		usable = m.usable
+	}
+	return usable, m.pg.Slots.CountFetchedSegments()
 }
 
 // ListMissingSlots returns the names of the group's logical slots that the running server does not have.
@@ -106,6 +142,7 @@ func newSlotView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	return decide.SlotView{
 		Primary: !o.InRecovery, Version: int(o.Version), Wanted: t.Group.Slots, Local: translateSlots(o.Slots),
 		Others: t.Group.OtherSlots, Replayed: o.ReplayLSN,
+		IsTakingOver: t.TakeoverStage != "" && t.TakeoverStage != fsm.TakeoverFinished,
 		// Citus keeps the replication connection that created the slots open and idle while it copies.
 		CitusIsCopying: slices.ContainsFunc(o.Senders, func(s pgmanager.Sender) bool {
 			return s.State == "startup" && strings.HasPrefix(s.AppName, "citus_")
@@ -114,13 +151,14 @@ func newSlotView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 }
 
 // slotViewForReport returns the state of the local replication slots for the node's status report. It combines the
-// slots in the observation o with two values that the last ReconcileSlots call has cached: the databases, and the slots
-// that the primary has lost. The cached values may be stale, so the caller must not base decisions on the result.
+// slots in the observation o with values that the last ReconcileSlots call has cached. These may be stale, so the
+// caller must not base decisions on the result.
 func (m *SlotManager) slotViewForReport(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	v := newSlotView(t, o)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	v.Databases, v.LostOnPrimary = m.databases, m.lostOnPrimary
+	v.Shared = m.shared
 	return v
 }
 
@@ -176,14 +214,15 @@ func (m *SlotManager) addPrimarySlots(
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.bounds == nil || m.boundsEpoch != t.Group.Epoch {
-		m.boundsEpoch, m.bounds = t.Group.Epoch, map[string]uint32{}
+		m.boundsEpoch, m.bounds = t.Group.Epoch, map[string]fsm.LSN{}
 	}
+	maps.DeleteFunc(m.bounds, func(name string, _ fsm.LSN) bool { return !existsHere(name) })
 	for _, s := range v.OnPrimary {
-		if _, isKnown := m.bounds[s.Name]; !isKnown && v.Feedback && existsHere(s.Name) {
-			m.bounds[s.Name] = s.CatalogXmin
+		if _, isKnown := m.bounds[s.Name]; !isKnown && v.Feedback && existsHere(s.Name) && s.Confirmed != 0 {
+			m.bounds[s.Name] = s.Confirmed
 		}
 	}
-	v.CatalogXmins = maps.Clone(m.bounds)
+	v.Protected = maps.Clone(m.bounds)
 	return nil
 }
 
@@ -215,11 +254,10 @@ func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, r
 // returns the Raft commands that record the results. A failure on one slot does not stop the work on other slots.
 // Creating or advancing a logical slot can take long, so it runs under agentCtx instead of ctx.
 func (m *SlotManager) executeSlotSteps(
-	ctx, agentCtx context.Context, g fsm.Group, v decide.SlotView,
+	ctx, agentCtx context.Context, g fsm.Group, primary fsm.Node, v decide.SlotView,
 ) (commands []fsm.Command, _ error) {
 	var errs []error
-	var missing []string
-	var logicalAdvances []decide.SlotStep
+	var copies, logicalAdvances []decide.SlotStep
 	remaining := decide.ListForeignSlots(v.Local, pgformat.SlotPrefix)
 	for _, s := range decide.PlanSlots(v) {
 		var err error
@@ -234,7 +272,10 @@ func (m *SlotManager) executeSlotSteps(
 			err = m.pg.Slots.Drop(ctx, s.Slot.Name)
 			if err == nil {
 				remaining = slices.DeleteFunc(remaining, func(x fsm.Slot) bool { return x.Name == s.Slot.Name })
+				v.Ready = slices.DeleteFunc(v.Ready, func(name string) bool { return name == s.Slot.Name })
 			}
+		case decide.SlotSetFailover:
+			err = m.pg.Slots.SetFailover(ctx, s.Slot.Name)
 		case decide.SlotAdvance:
 			if s.Slot.Type == fsm.Logical {
 				logicalAdvances = append(logicalAdvances, s)
@@ -245,19 +286,24 @@ func (m *SlotManager) executeSlotSteps(
 			v.Ready = append(v.Ready, s.Slot.Name)
 			err = m.pg.State.SetReadySlots(host.ReadySlots{Epoch: g.Epoch, Names: v.Ready})
 		case decide.SlotCopy:
-			missing = append(missing, s.Slot.Name)
+			copies = append(copies, s)
 		case decide.SlotCreated:
 			commands = append(commands, fsm.SlotCreated{Group: g.ID, Name: s.Slot.Name})
 		case decide.SlotClearUnsafe:
 			commands = append(commands, fsm.SlotClearUnsafe{Group: g.ID, Name: s.Slot.Name, Epoch: s.Slot.Unsafe.Epoch})
 		case decide.SlotReport:
 		}
-		if err == nil && (s.Do == decide.SlotCreate || s.Do == decide.SlotDrop || s.Do == decide.SlotReady) {
+		isLogged := s.Do == decide.SlotCreate || s.Do == decide.SlotDrop || s.Do == decide.SlotReady ||
+			s.Do == decide.SlotSetFailover
+		if err == nil && isLogged {
 			m.logStep(s)
 		}
 		errs = append(errs, err)
 	}
-	m.setMissing(missing)
+	m.mu.Lock()
+	m.usable, m.usableEpoch = decide.ListUsableCopies(v), g.Epoch
+	m.mu.Unlock()
+	errs = append(errs, m.prepareCopies(agentCtx, g.Epoch, primary, v, copies))
 	for _, s := range logicalAdvances { // They come last, because the other steps would be outdated after a long one.
 		errs = append(errs, m.advanceLogicalSlot(agentCtx, g.Epoch, s))
 	}
@@ -269,16 +315,20 @@ func (m *SlotManager) executeSlotSteps(
 }
 
 // advanceLogicalSlot advances a standby's logical slot, without a timeout. PostgreSQL reads all WAL that the slot
-// retains, and would start over if it were interrupted. The work ends when the standby stops following the primary of
-// the given epoch, because a promotion needs the slot.
+// retains, and would start over if it were interrupted. A promotion needs the slot, and therefore ends the work.
 func (m *SlotManager) advanceLogicalSlot(ctx context.Context, epoch fsm.Epoch, s decide.SlotStep) error {
-	ctx, cancel := poll.While(ctx, func() bool {
+	ctx, cancel := m.whileFollowing(ctx, epoch)
+	defer cancel()
+	return m.pg.Slots.Advance(ctx, s.Slot, s.To)
+}
+
+// whileFollowing returns a context that ends when the standby stops following the primary of the given epoch.
+func (m *SlotManager) whileFollowing(ctx context.Context, epoch fsm.Epoch) (context.Context, func()) {
+	return poll.While(ctx, func() bool {
 		m.conf.mu.Lock()
 		defer m.conf.mu.Unlock()
 		return m.conf.written.Upstream != "" && m.conf.written.Epoch == epoch
 	})
-	defer cancel()
-	return m.pg.Slots.Advance(ctx, s.Slot, s.To)
 }
 
 func (m *SlotManager) logStep(s decide.SlotStep) {
@@ -309,6 +359,58 @@ func (m *SlotManager) createLogicalSlot(ctx context.Context, s decide.SlotStep) 
 	return previousErr
 }
 
+// prepareCopies asks for the restart that loads the missing copies, once one of them is due and the standby has their
+// WAL.
+func (m *SlotManager) prepareCopies(
+	ctx context.Context, epoch fsm.Epoch, primary fsm.Node, v decide.SlotView, copies []decide.SlotStep,
+) error {
+	names := m.listDueCopies(copies)
+	if len(names) == 0 {
+		m.setMissing(nil)
+		return m.pg.Slots.DiscardFetchedWAL()
+	}
+	start := v.OldestWAL
+	for _, s := range v.OnPrimary {
+		if slices.Contains(names, s.Name) {
+			start = min(start, s.Restart)
+		}
+	}
+	if start < v.OldestWAL {
+		up, err := m.upstreamFor(primary)
+		if err != nil {
+			return err
+		}
+		ctx, cancel := m.whileFollowing(ctx, epoch)
+		defer cancel()
+		if err := m.pg.Slots.FetchWAL(ctx, up, start); err != nil {
+			return err
+		}
+	}
+	m.setMissing(names)
+	return nil
+}
+
+// listDueCopies returns the slots of all given steps if one of them is due, because one restart loads them all.
+func (m *SlotManager) listDueCopies(copies []decide.SlotStep) (names []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	absentSince := map[string]time.Time{}
+	isDue := m.isCopyRequested()
+	for _, s := range copies {
+		absentSince[s.Slot.Name] = cmp.Or(m.absentSince[s.Slot.Name], time.Now())
+		isDue = isDue || time.Since(absentSince[s.Slot.Name]) >= s.Delay
+		names = append(names, s.Slot.Name)
+	}
+	m.absentSince = absentSince
+	if !isDue {
+		return nil
+	}
+	return names
+}
+
+// isCopyRequested reports whether a switchover is waiting for this standby's copies. The caller must hold m.mu.
+func (m *SlotManager) isCopyRequested() bool { return time.Since(m.requestedAt) < copyRequestDuration }
+
 // setMissing records the logical slots that have to be copied from the primary.
 func (m *SlotManager) setMissing(names []string) {
 	m.mu.Lock()
@@ -317,9 +419,6 @@ func (m *SlotManager) setMissing(names []string) {
 		m.missingSince = time.Now()
 	}
 	m.missing = names
-	for _, name := range names {
-		delete(m.bounds, name)
-	}
 }
 
 // needsRestart reports whether this standby should restart now in order to copy missing logical slots from the primary.
@@ -328,6 +427,9 @@ func (m *SlotManager) setMissing(names []string) {
 func (m *SlotManager) needsRestart(t agent.Topology) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if len(m.missing) > 0 && m.isCopyRequested() {
+		return time.Since(m.lastCopy) >= urgentCopyRetryDelay
+	}
 	if len(m.missing)+len(m.abandoned) == 0 || time.Since(m.lastCopy) < slotCopyRetryDelay {
 		return false
 	}

@@ -3,6 +3,11 @@ package pgadapter
 import (
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
 )
 
 // TestSlotRestartsAreStaggered checks that the standbys of a group do not restart for missing slots at the same time,
@@ -30,4 +35,16 @@ func TestSlotRestartsAreStaggered(t *testing.T) {
 	if p.needsRestart(r) {
 		t.Error("the standby restarts again right after copying the slots")
 	}
+}
+
+func TestShortLivedSlotIsNotCopied(t *testing.T) {
+	m := &SlotManager{}
+	copies := []decide.SlotStep{{Slot: fsm.Slot{Name: "cdc"}, Delay: time.Hour}}
+	require.Empty(t, m.listDueCopies(copies))
+	m.absentSince["cdc"] = time.Now().Add(-time.Hour)
+	require.Equal(t, []string{"cdc"}, m.listDueCopies(copies))
+	require.Empty(t, m.listDueCopies(nil))
+	require.Empty(t, m.listDueCopies(copies), "a new slot has inherited the age of a dropped one")
+	m.requestedAt = time.Now().Add(time.Hour)
+	require.Equal(t, []string{"cdc"}, m.listDueCopies(copies), "a switchover has to wait for the delay")
 }

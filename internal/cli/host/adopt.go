@@ -283,15 +283,16 @@ func listHostNotes(a adopt.Adoption) []string {
 // because the slot of a former standby would then retain WAL on every member.
 func describeSlots(cfg config.Config, slots []fsm.Slot) (notes []string) {
 	for _, slot := range slots {
-		if (fsm.Slot{Name: slot.Name, Type: fsm.Physical}).Check() != nil { // The name is reserved.
+		isReserved := (fsm.Slot{Name: slot.Name, Type: fsm.Physical}).Check() != nil
+		if isReserved || slot.Type == fsm.Logical {
 			continue
 		}
 		args := slot.Name
 		if cfg.Node.Group != 0 {
 			args += " --group " + strconv.Itoa(cfg.Node.Group)
 		}
-		notes = append(notes, fmt.Sprintf("replication slot %s would not survive a switchover, unless it has the flag "+
-			"failover: once the node runs, keep it with 'matriarch slots add %s', or remove it with 'matriarch slots "+
+		notes = append(notes, fmt.Sprintf("replication slot %s would not survive a switchover, unless it is "+
+			"logical: once the node runs, keep it with 'matriarch slots add %s', or remove it with 'matriarch slots "+
 			"drop %[2]s'", slot.Name, args))
 	}
 	return notes

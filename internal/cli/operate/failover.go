@@ -7,6 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
@@ -63,8 +64,8 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error)
 		return err
 	}
 	f.WarnOfUnloggedTables(c.Context, st, g.ID)
-	if to.ID != g.LastHolder {
-		f.WarnOfSlotLoss(st.State, g.ID, g.ListUnprotectedSlots(g.OtherSlots))
+	if decide.MissesSlotCopies(to) {
+		f.Warn(to.Name + ": " + to.Report.Conditions.Find(fsm.SlotCopiesMissing).String())
 	}
 	warnOfCollation(f, st.State, plan.Operation.To)
 	question := failoverQuestion(st, g, plan.Operation)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"time"
 
@@ -33,8 +32,8 @@ func slotsCommand(f *cmdutil.Factory) *cli.Command {
 	}
 	return &cli.Command{
 		Name: "slots", Usage: "show and change replication slots that survive a failover",
-		Description: "A permanent slot is created on the primary and copied to the standbys. Matriarch manages the " +
-			"slots of standbys separately, and does not touch any other slot.\nExample:\n   matriarch slots add cdc " +
+		Description: "The standbys keep copies of all logical slots, and of the permanent physical slots. Matriarch " +
+			"creates a permanent slot on the primary.\nExample:\n   matriarch slots add cdc " +
 			"--type logical --database app --plugin pgoutput\n   matriarch slots list",
 		Subcommands: []*cli.Command{
 			{
@@ -96,8 +95,7 @@ func addSlot(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 		return err
 	}
 	p, _ := st.State.Primary(g)
-	isUnprotected := slices.Contains(st.State.Groups[g].ListUnprotectedSlots(st.State.Groups[g].OtherSlots), s.Name)
-	if s.Type == fsm.Logical && (p.Report.PGVersion < fsm.FailoverSlotsVersion || isUnprotected) {
+	if s.Type == fsm.Logical && p.Report.PGVersion < fsm.FailoverSlotsVersion {
 		f.Ops.Notifyf("each standby restarts to copy the slot, at most once a minute:" +
 			"\nHINT: 'matriarch slots list' shows which standbys have it")
 	}

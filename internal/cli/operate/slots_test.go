@@ -99,7 +99,7 @@ func TestSlotsList(t *testing.T) {
 	got := clitest.Invoke(t, f, "", "slots", "list")
 	clitest.Golden(t, "slots-list", got.Out)
 	got = clitest.Invoke(t, f, "", "list")
-	if !strings.Contains(got.Out, "- coord-1: slot manual, which Matriarch does not manage") {
+	if !strings.Contains(got.Out, "- coord-1: slot manual has lost") {
 		t.Errorf("list does not mention the unmanaged slot:\n%s", got.Out)
 	}
 	got = clitest.Invoke(t, f, "", "status", "coord-1")

@@ -89,9 +89,6 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return err
 	}
 	f.WarnOfUnloggedTables(c.Context, st, g.ID)
-	if o.Force {
-		f.WarnOfSlotLoss(st.State, g.ID, g.ListUnprotectedSlots(g.OtherSlots))
-	}
 	if c.Bool("dry-run") && !o.At.IsZero() {
 		return previewScheduledSwitchover(c.Context, f, st, g, plan)
 	}
@@ -154,7 +151,7 @@ func switchoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 	}
 	text += "\n" + describeClientPause(st.State, g, op.Kind, op.Force)
 	if op.Force {
-		text += " Permanent slots that are not yet copied to the candidate will be lost."
+		text += " Logical slots that the candidate cannot copy will be lost."
 	}
 	return text
 }

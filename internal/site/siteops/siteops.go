@@ -108,11 +108,6 @@ func checkMove(st view.Status, o Options) error {
 		case !slices.ContainsFunc(candidates, isAccepted):
 			errs = append(errs, o.checkCollation(s, candidates[0]))
 		}
-		for _, name := range g.ListUnprotectedSlots(g.OtherSlots) {
-			errs = append(errs, message.Errorf("logical slot %s%s would be lost:"+
-				"\nHINT: keep it with 'matriarch slots add %s%s', or drop it",
-				name, s.Label(g.ID).Of(), name, s.Label(g.ID).Flag()))
-		}
 	}
 	return errlist.Join(errs...)
 }

@@ -150,7 +150,7 @@ func (p *procedure) warnOfUnknownSlots(plan fsm.TakeoverPlan) {
 			isPermanent := slices.ContainsFunc(g.Slots, func(s fsm.Slot) bool { return s.Name == name })
 			isCopied := slices.Contains(primary.Server.FailoverSlots, name)
 			if !isPermanent && !isCopied && !p.hosts.HasMemberWithSlot(name) {
-				p.Notifyf("Warning: slot %s on %s will not survive a switchover;"+
+				p.Notifyf("Warning: slot %s on %s will not survive a switchover, unless it is logical;"+
 					"\nHINT: if it belongs to a member that is down, start and prepare that member first.",
 					name, primary.Node.Name)
 			}

@@ -1,0 +1,104 @@
+package switchover
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/util/message"
+	"matriarch/internal/util/poll"
+)
+
+const (
+	// slotQueryTimeout limits the query for the primary's slots.
+	slotQueryTimeout = 2 * time.Second
+	// slotCopyStallLimit is how long a switchover waits for a candidate that makes no progress with its copies.
+	slotCopyStallLimit = time.Minute
+	slotPollInterval   = 250 * time.Millisecond
+)
+
+// listLogicalSlots returns the primary's logical slots. It asks the server, because the cluster state lists a new slot
+// only after a few seconds.
+func (pl Planner) listLogicalSlots(ctx context.Context, s *fsm.State, g fsm.Group) []fsm.Slot {
+	ctx, cancel := context.WithTimeout(ctx, slotQueryTimeout)
+	defer cancel()
+	slots, err := pl.ListSlots(ctx, s.Nodes[g.Lease.Holder])
+	if err != nil { // A switchover may be the remedy for a primary that refuses sessions.
+		slots = slices.DeleteFunc(g.ListSlots(), func(slot fsm.Slot) bool { return slot.WasLost() || !slot.Created })
+	}
+	return slices.DeleteFunc(slots, func(slot fsm.Slot) bool {
+		isDropped := slices.ContainsFunc(g.Slots, func(permanent fsm.Slot) bool {
+			return permanent.Name == slot.Name && permanent.Dropped && !permanent.Gone
+		})
+		return slot.Type != fsm.Logical || isDropped
+	})
+}
+
+// checkSlots returns an error if the primary has logical slots that no standby copies.
+func (pl Planner) checkSlots(ctx context.Context, s *fsm.State, g fsm.Group) error {
+	slots := pl.listLogicalSlots(ctx, s, g)
+	if names := g.ListUnprotectedSlots(slots); len(names) > 0 && s.Cluster.ActiveProtocol < fsm.SlotCopiesProtocol {
+		return refusal{fsm.ReasonSlotsUnprotected.With(message.List(names))}
+	}
+	var names []string
+	for _, slot := range slots {
+		if slot.IsForTableSync() {
+			names = append(names, slot.Name)
+		}
+	}
+	if len(names) > 0 {
+		return refusal{fsm.ReasonTablesSyncing.With(message.List(names))}
+	}
+	return nil
+}
+
+// awaitSlotCopies has the candidate copy the primary's logical slots, and waits until it could take over with them. The
+// candidate may restart for that. If it fails, only a switchover that is forced, or that a stopping node needs, goes
+// on. The promotion then reports the lost slots.
+func (pl Planner) awaitSlotCopies(ctx context.Context, s *fsm.State, g fsm.Group, to fsm.NodeID) error {
+	if g.Op.FromUnhealthy {
+		return nil
+	}
+	if s.Cluster.ActiveProtocol < fsm.SlotCopiesProtocol { // The candidate may not know the call CopySlots.
+		if n := s.Nodes[to]; decide.MissesSlotCopies(n) && !g.Op.Force {
+			return refusal{fsm.ReasonSlotsNotCopied.With(n.Name, n.Report.Conditions.Find(fsm.SlotCopiesMissing))}
+		}
+		return nil
+	}
+	var missing []string
+	var fetched int64
+	hasWaited := false
+	lastProgress := time.Now()
+	err := poll.Until(ctx, slotPollInterval, func() (bool, error) {
+		slots := slices.DeleteFunc(pl.listLogicalSlots(ctx, s, g), fsm.Slot.IsForTableSync)
+		var copies SlotCopies
+		if len(slots) > 0 {
+			copies, _ = CopySlots.Send(ctx, pl.Env.Router, s.Nodes[to], g.Epoch) // Without an answer, all are missing.
+		}
+		missing = nil
+		for _, slot := range slots {
+			if !slices.Contains(copies.Usable, slot.Name) {
+				missing = append(missing, slot.Name)
+			}
+		}
+		if copies.FetchedSegments > fetched {
+			fetched, lastProgress = copies.FetchedSegments, time.Now()
+		}
+		hasWaited = hasWaited || len(missing) > 0
+		var unfit error
+		if hasWaited { // A standby that has restarted must become synchronous again.
+			now := pl.Env.State()
+			_, unfit = decide.ChooseSwitchoverCandidate(now, now.Groups[g.ID], to, pl.Env.LastSeen(now))
+		}
+		if time.Since(lastProgress) > slotCopyStallLimit {
+			return true, unfit
+		}
+		return len(missing) == 0 && unfit == nil, nil
+	})
+	if err != nil || len(missing) == 0 || g.Op.Force || g.Op.By.Kind == fsm.AuthorNodeStop {
+		return err
+	}
+	return refusal{fsm.ReasonSlotsNotCopied.With(s.Name(to), fsm.SlotCopiesMissing.With(message.List(missing)))}
+}
