@@ -2,6 +2,8 @@ package fsm
 
 import (
 	"errors"
+	"math/bits"
+	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
@@ -123,6 +125,27 @@ func (l AuthLine) MethodColumn() int {
 		return 5
 	}
 	return 4
+}
+
+// Network returns the network of a host line, if the line gives one in CIDR notation or with a contiguous netmask.
+func (l AuthLine) Network() (netip.Prefix, bool) {
+	const addressColumn, netmaskColumn = 3, 4
+	if len(l) <= addressColumn || len(l[addressColumn]) > 1 {
+		return netip.Prefix{}, false
+	}
+	if network, err := netip.ParsePrefix(l.Word(addressColumn)); err == nil {
+		return network, true
+	}
+	address, err := netip.ParseAddr(l.Word(addressColumn))
+	mask, maskErr := netip.ParseAddr(l.Word(netmaskColumn))
+	if err != nil || maskErr != nil || address.BitLen() != mask.BitLen() {
+		return netip.Prefix{}, false
+	}
+	ones := 0
+	for _, b := range mask.AsSlice() {
+		ones += bits.OnesCount8(b)
+	}
+	return netip.PrefixFrom(address, ones), netip.PrefixFrom(mask, ones).Masked().Addr() == mask
 }
 
 // AuthMethods are the authentication methods of pg_hba.conf.

@@ -178,9 +178,10 @@ var (
 	ProxyExposesTrust = coded.Declare2(conditionCode("proxy_exposes_trust", "proxy-exposes-trust"), func(
 		line arg[string], proxyNode arg[coded.Node],
 	) string {
-		return fmt.Sprintf("the line %q of pg_hba.conf lets every client of the proxy on %s log in without a "+
-			"password", line, proxyNode)
+		return fmt.Sprintf("the line %q of pg_hba.conf lets the proxy on %s log in without a password, so that "+
+			"proxy cannot serve clients that need one", line, proxyNode)
 	})
+	// Only nodes of version 0.3.0 report ProxyBypassesRule.
 	ProxyBypassesRule = coded.Declare2(conditionCode("proxy_bypasses_rule", "proxy-bypasses-rule"), func(
 		line arg[string], proxyNode arg[coded.Node],
 	) string {

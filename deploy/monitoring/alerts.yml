@@ -663,7 +663,7 @@ groups:
         labels: { severity: page, code: proxy-exposes-trust, grade: risk }
         annotations:
           summary: "A proxy exposes a pg_hba.conf trust rule of {{ $labels.member }} in {{ $labels.scope }}"
-          description: "Every client of the proxy can log in without a password."
+          description: "PostgreSQL asks the proxy for no password, so the proxy refuses clients that need one."
           next: "remove or restrict the access rule: matriarch runbook access-rules"
           runbook: matriarch runbook access-rules
           page: *group_page
@@ -673,7 +673,7 @@ groups:
         annotations:
           summary: "A proxy bypasses a pg_hba.conf rule of {{ $labels.member }} in {{ $labels.scope }}"
           description: "The rule selects clients by address, but PostgreSQL sees only the proxy's address."
-          next: "close the proxies, or replace the rule with a firewall: matriarch runbook access-rules"
+          next: "upgrade Matriarch on every node: matriarch runbook access-rules"
           runbook: matriarch runbook access-rules
           page: *group_page
       - alert: MatriarchAccessRuleInvalid

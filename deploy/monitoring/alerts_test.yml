@@ -322,7 +322,7 @@ tests:
           - exp_labels: { severity: page, code: proxy-exposes-trust, grade: risk, scope: c, group: "1", member: n1 }
             exp_annotations:
               summary: "A proxy exposes a pg_hba.conf trust rule of n1 in c"
-              description: "Every client of the proxy can log in without a password."
+              description: "PostgreSQL asks the proxy for no password, so the proxy refuses clients that need one."
               next: "remove or restrict the access rule: matriarch runbook access-rules"
               runbook: matriarch runbook access-rules
               page: http://b:8008/ui/group/1
@@ -334,7 +334,7 @@ tests:
             exp_annotations:
               summary: "A proxy bypasses a pg_hba.conf rule of n1 in c"
               description: "The rule selects clients by address, but PostgreSQL sees only the proxy's address."
-              next: "close the proxies, or replace the rule with a firewall: matriarch runbook access-rules"
+              next: "upgrade Matriarch on every node: matriarch runbook access-rules"
               runbook: matriarch runbook access-rules
               page: http://b:8008/ui/group/1
       - { eval_time: 12m, alertname: MatriarchProxyBypassesRule, exp_alerts: [] }

@@ -122,13 +122,13 @@ var helpTexts = map[string]string{
 		"wait for a server.",
 	"proxy.max_per_client": "Maximum number of concurrent connections from one client address on each proxy port. 0 " +
 		"means half of max_connections.",
-	"proxy.custom_parameters": "Custom parameters, such as app.tenant, that move with a session even if its SQL, the " +
-		"functions and the policies do not spell out their names.",
+	"proxy.custom_parameters": "Custom parameters, such as app.tenant, that move with a session even if its SQL and " +
+		"the database's definitions do not spell out their names.",
 	"proxy.wait_limit": "Maximum time that a new connection waits for a server, for example during a switchover. " +
 		"The connection is then refused with SQLSTATE 57P03.",
 	"proxy.connect_timeout": "Timeout for one attempt to connect to a server, and for the server's first response.",
 	"proxy.proxy_protocol": "Require a PROXY protocol version 2 header, sent by a load balancer, on every " +
-		"connection. Any client that can reach the port can then claim any source address.",
+		"connection. Any client that can reach the port can then claim any source address, also for pg_hba.conf.",
 
 	"log.level":  "Minimum severity of the messages that Matriarch logs.",
 	"log.format": "Format of Matriarch's log. auto means text on a terminal and JSON otherwise.",

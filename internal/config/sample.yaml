@@ -172,10 +172,10 @@ proxy:
   # Timeout for one attempt to connect to a server, and for the server's first response.
   connect_timeout: 3s
   # Require a PROXY protocol version 2 header, sent by a load balancer, on every connection. Any client that can
-  # reach the port can then claim any source address.
+  # reach the port can then claim any source address, also for pg_hba.conf.
   proxy_protocol: false
-  # Custom parameters, such as app.tenant, that move with a session even if its SQL, the functions and the
-  # policies do not spell out their names.
+  # Custom parameters, such as app.tenant, that move with a session even if its SQL and the database's
+  # definitions do not spell out their names.
   custom_parameters: []
 log:
   # Minimum severity of the messages that Matriarch logs.

@@ -109,7 +109,6 @@ func (r *Runner) validateParameters(
 	}
 	exposure, lockout := findNewAccessProblems(s, changed, nodes)
 	report.addAccessWarnings(exposure, lockout)
-	report.addBypassWarning(s, nodes, old.HBA, next.HBA)
 	var forceableRefusals error
 	if !o.Force && !o.allowOverrides {
 		forceableRefusals = checkOverrides(s, put.Scope, next, report)
@@ -143,20 +142,6 @@ func (p *ParameterReport) addAccessWarnings(exposure string, lockout fsm.Conditi
 	}
 }
 
-// addBypassWarning warns if a change of pg_hba.conf brings a rule by address that a proxy bypasses.
-func (p *ParameterReport) addBypassWarning(s *fsm.State, nodes []fsm.Node, oldLines, newLines []string) {
-	for _, n := range nodes {
-		find := func(lines []string) fsm.Condition {
-			hba := pgformat.HBA{Lines: lines, ClosedByDefault: s.Cluster.Settings.ClosedByDefault}
-			return pgformat.FindBypass(pgformat.ParseRules(hba.ListClientLines()), n.ID, s.ProxiesTo(n.Group))
-		}
-		if found := find(newLines); found.Code != "" && found != find(oldLines) {
-			p.Warnings = append(p.Warnings, found.String()+"; see 'matriarch runbook access-rules'")
-			return
-		}
-	}
-}
-
 // findNewAccessProblems compares the nodes' access rules before and after a change. It returns a warning if the change
 // admits clients without authentication, and a condition if the change rejects every client.
 func findNewAccessProblems(before, after *fsm.State, nodes []fsm.Node) (exposure string, lockout fsm.Condition) {
@@ -173,7 +158,7 @@ func findNewAccessProblems(before, after *fsm.State, nodes []fsm.Node) (exposure
 }
 
 // confirmAccessChange asks the operator before a change of the access rules that locks clients out, or that lets the
-// proxy's clients in without a password. The argument exposure describes the latter, and may be empty.
+// proxy in without a password. The argument exposure describes the latter, and may be empty.
 func (r *Runner) confirmAccessChange(scope string, old, next fsm.Parameters, exposure string) error {
 	if hasDefaultRules(old.HBA) && !hasDefaultRules(next.HBA) {
 		if err := r.Confirmf("The current pg_hba.conf lines for %s will be replaced, and clients that match no new "+

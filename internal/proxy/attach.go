@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/proxy/access"
 	"matriarch/internal/util/tcpalive"
 )
 
@@ -141,6 +142,11 @@ func (v *clientConn) forwardStartup(s *assignment, server *net.TCPConn, waitDead
 		if v.packet.packetKind == wantCancel {
 			return errIsCancel
 		}
+		if v.packet.packetKind != wantEncryption {
+			if err := v.checkPassThrough(s, server, waitDeadline); err != nil {
+				return err
+			}
+		}
 		setDeadline(s.ctx, server, v.attemptDeadline(waitDeadline))
 		if _, err := server.Write(v.packet.raw); err != nil {
 			return fmt.Errorf("could not send the startup packet to the server: %w", err)
@@ -162,6 +168,11 @@ func (v *clientConn) forwardStartup(s *assignment, server *net.TCPConn, waitDead
 			if _, err := server.Read(answer); err != nil {
 				return fmt.Errorf("could not read the server's response to the encryption request: %w", err)
 			}
+			if answer[0] != 'N' {
+				if err := v.checkPassThrough(s, server, waitDeadline); err != nil {
+					return err
+				}
+			}
 			if err := v.sendToClient(answer); err != nil || answer[0] != 'N' {
 				return err
 			}
@@ -170,6 +181,29 @@ func (v *clientConn) forwardStartup(s *assignment, server *net.TCPConn, waitDead
 			}
 		}
 	}
+}
+
+// checkPassThrough applies the server's access rules to the last packet that the proxy can read of a client.
+func (v *clientConn) checkPassThrough(s *assignment, server *net.TCPConn, waitDeadline time.Time) error {
+	ctx, cancel := context.WithDeadline(s.ctx, v.attemptDeadline(waitDeadline))
+	defer cancel()
+	policy, err := v.l.policies.get(ctx, s.Addr)
+	if err != nil {
+		return err
+	}
+	var startup startupParameters
+	encryption := access.TLS
+	if v.packet.packetKind == wantSession {
+		encryption = access.Unencrypted
+		startup, _ = parseStartup(v.packet.raw) // PostgreSQL reports a malformed packet.
+	} else if v.packet.packetKind == wantEncryption && v.packet.asksForGSS() {
+		encryption = access.GSS
+	}
+	err = v.checkAccess(policy, server, encryption, startup)
+	if err != nil && !s.isTemporary(stateInvalidAuthorization) {
+		return fmt.Errorf("%w: %w", errClient, err)
+	}
+	return err
 }
 
 // isTemporary reports whether the server may soon accept a client that it has refused with this SQLSTATE.

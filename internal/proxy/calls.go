@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/proxy/access"
 	"matriarch/internal/proxy/login"
 	"matriarch/internal/proxy/session"
 	"matriarch/transport/rpc"
@@ -37,6 +38,12 @@ var HoldSessions = rpc.Declare(rpc.Call[HoldRequest, HoldResult]{
 var ReadVerifier = rpc.Declare(rpc.Call[VerifierRequest, login.Verifier]{
 	Name: "read_verifier", Timeout: 3 * time.Second,
 	Purpose: "read a role's SCRAM verifier for a proxy", Allowed: rpc.DatabaseNode,
+})
+
+// ReadAccessPolicy asks a server's node what the server demands of its clients.
+var ReadAccessPolicy = rpc.Declare(rpc.Call[rpc.None, access.Policy]{
+	Name: "read_access_policy", Timeout: 3 * time.Second,
+	Purpose: "read the server's access rules for a proxy", Allowed: rpc.DatabaseNode,
 })
 
 // CancelQuery passes a client's cancel key to a node's proxy. The answer says whether that proxy has the session.

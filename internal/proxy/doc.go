@@ -25,10 +25,9 @@
 // committing. An encrypted cancel request (libpq 17, pgx) looks like a new session and reaches only one server,
 // unchecked. If the listener has several servers, that may be the wrong server, which ignores the request.
 //
-// PostgreSQL sees the proxy's address as the client's, in pg_hba.conf and in pg_stat_activity. Rules by client address
-// therefore do not work behind the proxy. PostgreSQL does not understand the PROXY protocol, so the proxy sends no
-// PROXY header. It can accept a version 2 header from a load balancer. Any client of such a listener can claim any
-// address, so the address is used only for the per-client connection limit and for logging.
+// PostgreSQL sees the proxy's address as the client's, in pg_hba.conf and in pg_stat_activity. In both modes, the proxy
+// therefore applies the server's rules to the client's address itself, with package access. It can accept a version 2
+// PROXY header from a load balancer. Any client of such a listener can claim any address.
 //
 // Invariants:
 //   - A session belongs to one node and one epoch. When the Source no longer lists that node with that epoch for the

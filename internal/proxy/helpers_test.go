@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/internal/proxy/access"
 )
 
 // testTimeout bounds every wait in these tests.
@@ -28,7 +29,9 @@ type source struct {
 	changed chan struct{}
 	proxy   *Proxy // the proxy that reads from this source
 
-	stopping fsm.NodeID // a node that is listed, but is shutting down
+	stopping  fsm.NodeID // a node that is listed, but is shutting down
+	policy    access.Policy
+	policyErr error
 }
 
 func newSource() *source {
@@ -69,6 +72,12 @@ func (s *source) Changed() <-chan struct{} {
 
 func (s *source) AskAboutBackend(context.Context, BackendQuestion) BackendReply {
 	return BackendReply{}
+}
+
+func (s *source) FetchAccessPolicy(context.Context, string) (access.Policy, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.policy, s.policyErr
 }
 
 func (s *source) ClusterID() string { return "cluster" }

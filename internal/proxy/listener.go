@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/proxy/login"
 	"matriarch/internal/util/limit"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/tcpalive"
@@ -39,6 +40,7 @@ type listener struct {
 	log      *slog.Logger
 	balancer *balancer
 	clients  *clientCounter
+	policies *policyCache
 	cancels  limit.Semaphores // limits concurrent cancel requests, by server address
 	count    counters
 	stopping context.Context // ends when the node begins to stop
@@ -159,7 +161,8 @@ func (v *clientConn) run(overLimit bool) error {
 		return v.countStartupFailure(err)
 	}
 	serve := v.passThrough
-	if v.l.MovesSessions && v.packet.packetKind != wantCancel && !v.packet.asksForGSS() {
+	if v.l.MovesSessions && v.packet.packetKind != wantCancel && !v.packet.asksForGSS() &&
+		!v.l.policies.restrictsTLS(v.l.balancer.listTargets()) {
 		if certificates := v.l.moveSource.Certificates(v.ctx); certificates != nil {
 			movable := &movableConn{clientConn: v, certificates: certificates}
 			if err := movable.acceptTLS(); err != nil {
@@ -193,9 +196,14 @@ func (v *clientConn) passThrough() error {
 		server, err = v.tryServer(s, waitDeadline)
 		return err
 	})
-	switch {
+	switch refusal, isRefused := errors.AsType[login.Refusal](err); {
 	case errors.Is(err, errIsCancel):
 		return v.forwardCancel()
+	case isRefused:
+		failure := refusal.AsError()
+		v.l.log.Warn("a login through the proxy was refused", "client", v.clientAddr, "sqlstate", failure.Code,
+			"reason", failure.Message)
+		return errors.Join(err, v.refuse(RefusedAccessRule, failure.Code, failure.Message, failure.Hint))
 	case errors.Is(err, errNoServer):
 		return errors.Join(err,
 			v.refuse(RefusedNoServer, stateCannotConnectNow, err.Error(), noServerHint))

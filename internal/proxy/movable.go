@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"matriarch/internal/proxy/access"
 	"matriarch/internal/proxy/login"
 	"matriarch/internal/proxy/session"
 	"matriarch/internal/proxy/wire"
@@ -173,15 +174,30 @@ func (c *movableConn) tryServer(s *assignment, waitDeadline time.Time) (server *
 	return server, err
 }
 
-// startLogin connects to a server, with TLS exactly if the client uses it. The connection has the deadline of ctx.
+// startLogin connects to a server, unless its access policy forbids that. The connection has TLS exactly if the client
+// uses it, and has the deadline of ctx.
 func (c *movableConn) startLogin(ctx context.Context, address string) (*login.Server, error) {
+	policy, err := c.l.policies.get(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	if c.usesTLS && policy.RestrictsTLS {
+		return nil, login.Refusal{Message: errorResponse(stateInvalidAuthorization, RestrictedTLSReason,
+			"Connect again. The proxy now passes TLS through.")}
+	}
 	var config *tls.Config
+	encryption := access.Unencrypted
 	if c.usesTLS {
+		encryption = access.TLS
 		// The source has no certificates once new sessions pass through.
 		config = cmp.Or(c.l.moveSource.Certificates(ctx), c.certificates).buildConfigForServer(address, c.tlsVersion)
 	}
 	tcp, err := c.l.connect(ctx, address)
 	if err != nil {
+		return nil, err
+	}
+	if err := c.checkAccess(policy, tcp, encryption, c.startup); err != nil {
+		_ = tcp.Close()
 		return nil, err
 	}
 	deadline, _ := ctx.Deadline()

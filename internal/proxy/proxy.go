@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
+	"matriarch/internal/proxy/access"
 	"matriarch/internal/util/dnscache"
 )
 
@@ -80,6 +81,8 @@ type Source interface {
 	ClusterID() string
 	// AskAboutBackend returns session.NoAnswer if an agent fails to answer before ctx ends.
 	AskAboutBackend(ctx context.Context, q BackendQuestion) BackendReply
+	// FetchAccessPolicy asks the agent of the server that has the given Target.Addr.
+	FetchAccessPolicy(ctx context.Context, address string) (access.Policy, error)
 }
 
 // Listener configures one listening port of the proxy. An optional field that is zero takes its default.
@@ -130,6 +133,7 @@ func New(cfg Config) (*Proxy, error) {
 	p := &Proxy{cfg: cfg, names: names}
 	var stopping context.Context
 	stopping, p.beginStop = context.WithCancel(context.Background()) //nolint:forbidigo // only an event
+	policies := &policyCache{source: cfg.Source, servers: map[string]*cachedPolicy{}}
 	for i, c := range cfg.Listeners {
 		listen := c.withDefaults().listen
 		if cfg.Ports != nil {
@@ -141,6 +145,7 @@ func New(cfg Config) (*Proxy, error) {
 			return nil, err
 		}
 		l.stopping = stopping
+		l.policies = policies
 		p.listeners = append(p.listeners, l)
 	}
 	return p, nil
@@ -258,6 +263,7 @@ func (p *Proxy) watchSource(ctx context.Context) {
 		p.refreshTargets(ctx) // Read the targets after calling Changed, so that no change is missed.
 		select {
 		case <-changed:
+		case <-time.After(policyInterval):
 		case <-ctx.Done():
 			return
 		}
@@ -277,5 +283,8 @@ func (p *Proxy) refreshTargets(ctx context.Context) {
 				"node", t.Name, "epoch", t.Epoch.String(), "sessions", n)
 		}
 		l.holds.releaseRolledBack(l.balancer.listTargets())
+		for _, t := range l.balancer.listTargets() {
+			l.policies.refresh(ctx, t.Addr)
+		}
 	}
 }

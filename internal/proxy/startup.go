@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -82,7 +83,12 @@ func (p packet) asksForGSS() bool { return binary.BigEndian.Uint32(p.raw[4:]) ==
 type startupParameters struct {
 	user, database string
 	isReplication  bool
+	// isPhysicalReplication selects the rules for the database "replication" in pg_hba.conf.
+	isPhysicalReplication bool
 }
+
+// trueValue matches PostgreSQL's spellings of true.
+var trueValue = regexp.MustCompile(`(?i)^(t|tr|tru|true|y|ye|yes|on|1)$`)
 
 // parseStartup reads a StartupMessage of any minor version as PostgreSQL does.
 func parseStartup(raw []byte) (p startupParameters, _ error) {
@@ -91,6 +97,7 @@ func parseStartup(raw []byte) (p startupParameters, _ error) {
 	if binary.BigEndian.Uint16(raw[4:]) != 3 || len(fields)%2 != 0 {
 		return p, errMalformed
 	}
+	var isLogical bool
 	for pair := range slices.Chunk(fields, 2) {
 		switch value := strings.Clone(pair[1][:min(len(pair[1]), maxNameLength)]); pair[0] {
 		case "user":
@@ -99,6 +106,8 @@ func parseStartup(raw []byte) (p startupParameters, _ error) {
 			p.database = value
 		case "replication":
 			p.isReplication = !slices.Contains([]string{"false", "off", "no", "0"}, value)
+			isLogical = isLogical || value == "database"
+			p.isPhysicalReplication = !isLogical && trueValue.MatchString(value)
 		}
 	}
 	p.database = cmp.Or(p.database, p.user)

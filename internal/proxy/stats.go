@@ -16,6 +16,7 @@ const (
 	RefusedNoServer    Reason = "no_server"    // no server accepted the client within WaitLimit
 	RefusedTimeout     Reason = "timeout"      // the client sent no startup packet within StartupTimeout
 	RefusedMalformed   Reason = "malformed"    // the startup packet or the PROXY header was invalid
+	RefusedAccessRule  Reason = "access_rule"  // pg_hba.conf may reject the address of a client that would pass through
 )
 
 // ListenerStats contains the connection statistics of one proxy port. The counters are totals since the Proxy was
@@ -35,7 +36,7 @@ type ListenerStats struct {
 
 	// RefusalReason says why the port refuses all connections. The agent fills it in.
 	RefusalReason string `json:"refusal_reason,omitempty"`
-	// PassThroughReason says why a port in mode move passes new sessions through. The agent fills it in.
+	// PassThroughReason says why a port in mode move passes new sessions through. The agent adds its own reasons.
 	PassThroughReason string `json:"pass_through_reason,omitempty"`
 }
 
@@ -80,6 +81,9 @@ func (p *Proxy) Stats() []ListenerStats {
 			ToClient: c.toClient.Load(),
 			Servers:  l.balancer.serverStats(),
 		})
+		if l.MovesSessions && l.policies.restrictsTLS(l.balancer.listTargets()) {
+			out[len(out)-1].PassThroughReason = RestrictedTLSReason
+		}
 	}
 	return out
 }

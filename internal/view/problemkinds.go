@@ -231,7 +231,7 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 		{
 			"proxy-bypasses-rule", Risk, "access-rules",
 			"does not change the access rule, and does not close the proxy",
-			NextStep{"close the proxies, or replace the rule with a firewall", "matriarch runbook access-rules"},
+			NextStep{"upgrade Matriarch on every node", "matriarch runbook access-rules"},
 		},
 		{
 			"access-rule-invalid", Risk, "access-rules", "rejects those clients until the line loads again",

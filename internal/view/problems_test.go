@@ -675,7 +675,8 @@ var problemCases = []struct {
 	},
 	{
 		"proxy-exposes-trust",
-		"work1-1: the line \"x\" of pg_hba.conf lets every client of the proxy on p log in without a password", 0,
+		"work1-1: the line \"x\" of pg_hba.conf lets the proxy on p log in without a password, so that proxy " +
+			"cannot serve clients that need one", 0,
 		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.ProxyExposesTrust.With("x", "p")) })),
 	},
 	{

@@ -37,16 +37,9 @@ func (r Rule) TrustsAddress() bool {
 	})
 }
 
-// DependsOnAddress reports whether the rule applies to TCP clients at only some addresses.
-func (r Rule) DependsOnAddress() bool {
-	network, isNetwork := ruleNetwork(r.Line)
-	return strings.HasPrefix(r.Line.Word(typeColumn), "host") && r.Line.Word(addressColumn) != "all" &&
-		(!isNetwork || network.Bits() > 0)
-}
-
-// FindExposure looks for a pg_hba.conf rule that would let any client of Matriarch's proxy log in without a password or
-// certificate. PostgreSQL sees the proxy's address instead of the client's, so a rule that trusts the proxy's host
-// trusts all of the proxy's clients. The result is a condition for the first such rule, or the zero Condition.
+// FindExposure looks for a pg_hba.conf rule that lets Matriarch's proxy log in without a password or certificate.
+// PostgreSQL sees the proxy's address instead of the client's, so the proxy must then refuse each client that needs
+// a password. The result is a condition for the first such rule, or the zero Condition.
 //
 // The caller must pass the rules in file order. The argument server is the node that uses the rules, and proxies lists
 // the nodes that run a proxy. A rule with a host name or with samenet is assumed to match every proxy.
@@ -68,33 +61,6 @@ func FindExposure(rules []Rule, server fsm.NodeID, proxies []fsm.Node) fsm.Condi
 	return fsm.Condition{}
 }
 
-// FindBypass looks for a rule by address that a client can evade through a proxy. Such a rule either admits the proxy's
-// address, and thus all its clients, or demands more than a password at some addresses. The arguments and the result
-// are like those of FindExposure, but the rules must not include Matriarch's own.
-func FindBypass(rules []Rule, server fsm.NodeID, proxies []fsm.Node) fsm.Condition {
-	for i, rule := range rules {
-		network, _ := ruleNetwork(rule.Line) // Only the address "all" covers the invalid network of a host name.
-		isUnused := slices.ContainsFunc(rules[:i], func(r Rule) bool { return shadows(r.Line, rule.Line, network) })
-		if !rule.DependsOnAddress() || isUnused || rule.TrustsAddress() { // FindExposure reports the latter.
-			continue
-		}
-		for _, proxy := range proxies {
-			admitsProxy := slices.ContainsFunc(proxy.Proxy.Sources, func(source string) bool {
-				_, isMatched := matchedSources(rule.Line, source, proxy.ID == server)
-				return isMatched
-			})
-			if admitsProxy || !rule.needsOnlyPassword() {
-				return fsm.ProxyBypassesRule.With(rule.Label, coded.Node(proxy.Name))
-			}
-		}
-	}
-	return fsm.Condition{}
-}
-
-func (r Rule) needsOnlyPassword() bool {
-	return slices.Contains([]string{"scram-sha-256", "md5", "password"}, r.Line.Word(r.Line.MethodColumn()))
-}
-
 // matchedSources intersects a proxy's source network, in CIDR notation, with the address column of a pg_hba.conf line.
 // It returns false if they cannot overlap. sameHost says whether the proxy runs on the server's host.
 func matchedSources(line fsm.AuthLine, source string, sameHost bool) (netip.Prefix, bool) {
@@ -102,7 +68,7 @@ func matchedSources(line fsm.AuthLine, source string, sameHost bool) (netip.Pref
 	if err != nil {
 		return sources, false
 	}
-	if network, ok := ruleNetwork(line); ok {
+	if network, ok := line.Network(); ok {
 		if network.Bits() > sources.Bits() {
 			return network, network.Overlaps(sources)
 		}
@@ -125,7 +91,7 @@ func shadows(earlier, later fsm.AuthLine, sources netip.Prefix) bool {
 	if len(earlier) <= addressColumn || kind != "host" && kind != later.Word(typeColumn) {
 		return false
 	}
-	network, ok := ruleNetwork(earlier)
+	network, ok := earlier.Network()
 	covers := earlier[addressColumn][0].IsKeyword("all") ||
 		ok && network.Bits() <= sources.Bits() && network.Overlaps(sources)
 	return covers && containsNames(earlier[databaseColumn], later[databaseColumn]) &&

@@ -136,12 +136,6 @@ func expandDefaultLine(lines, std []string) (out []string) {
 	return out
 }
 
-// ListClientLines returns the user's lines and the default lines, without those for the cluster's nodes.
-func (h HBA) ListClientLines() []string {
-	h.CitusLinks = false
-	return expandDefaultLine(h.Lines, h.defaultLines())
-}
-
 // renderClientRules returns the pg_hba.conf lines for clients, which follow the lines for cluster members.
 // mayMatchSuperuser reports whether one of the user's lines may apply to the superuser.
 func (h HBA) renderClientRules() (lines []string, mayMatchSuperuser bool) {

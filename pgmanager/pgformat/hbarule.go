@@ -1,8 +1,6 @@
 package pgformat
 
 import (
-	"math/bits"
-	"net/netip"
 	"slices"
 	"strings"
 
@@ -18,7 +16,6 @@ const (
 	databaseColumn
 	userColumn
 	addressColumn
-	netmaskColumn
 )
 
 // everyDatabase matches every connection. The keyword all does not match physical replication.
@@ -58,7 +55,7 @@ func rejectedAddress(line fsm.AuthLine) (address string, ok bool) {
 	if line.Word(typeColumn) == "local" {
 		return "", knownMethod
 	}
-	if network, ok := ruleNetwork(line); ok {
+	if network, ok := line.Network(); ok {
 		if mayListAddresses(line[method:]) {
 			return "all", true
 		}
@@ -73,26 +70,6 @@ func mayListAddresses(columns fsm.AuthLine) bool {
 	return strings.ContainsAny(columns[0].String(), "./:,@") ||
 		slices.Contains([]string{"all", "samehost", "samenet", "localhost"}, columns.Word(0)) ||
 		slices.ContainsFunc(columns[1:], func(f fsm.AuthField) bool { return !strings.Contains(f.String(), "=") })
-}
-
-// ruleNetwork returns the network of a host line, if the line gives one in CIDR notation or with a contiguous netmask.
-func ruleNetwork(line fsm.AuthLine) (netip.Prefix, bool) {
-	if len(line) <= addressColumn || len(line[addressColumn]) > 1 {
-		return netip.Prefix{}, false
-	}
-	if network, err := netip.ParsePrefix(line.Word(addressColumn)); err == nil {
-		return network, true
-	}
-	address, err := netip.ParseAddr(line.Word(addressColumn))
-	mask, maskErr := netip.ParseAddr(line.Word(netmaskColumn))
-	if err != nil || maskErr != nil || address.BitLen() != mask.BitLen() {
-		return netip.Prefix{}, false
-	}
-	ones := 0
-	for _, b := range mask.AsSlice() {
-		ones += bits.OnesCount8(b)
-	}
-	return netip.PrefixFrom(address, ones), netip.PrefixFrom(mask, ones).Masked().Addr() == mask
 }
 
 // isIndirect reports whether a pg_hba.conf token is an @file reference or a regular expression.

@@ -110,31 +110,3 @@ func TestFindExposure(t *testing.T) {
 		t.Error("samehost does not match the server's own proxy")
 	}
 }
-
-func TestFindBypass(t *testing.T) {
-	proxies := []fsm.Node{{ID: "p", Name: "p", Proxy: fsm.Proxy{Sources: []string{"10.0.0.5/32"}}}}
-	for lines, isBypassed := range map[string]bool{
-		"host all all 192.0.2.0/24 reject; default":                        true,
-		"hostssl all all 192.0.2.0/24 ldap ldapserver=x; default":          true,
-		"hostssl app app 10.0.0.0/8 scram-sha-256":                         true,
-		"hostssl all all 10.0.0.0/8 md5; host all bob all reject; default": true,
-		"hostnossl app app 10.0.0.0/8 scram-sha-256; default":              true,
-		"hostssl app app 192.0.2.0/24 scram-sha-256":                       false, // The proxy's clients are refused.
-		"hostssl app app 0.0.0.0/0 md5; host all bob all reject":           false,
-		"host all all 127.0.0.1/32 trust; local all all trust":             false,
-		"default": false,
-
-		"host all all 0.0.0.0/0 md5; hostssl all all 10.0.0.5/32 md5":      false, // The second line is never used.
-		"host all all all md5; hostssl all all db1.example.com md5":        false,
-		"host all all 0.0.0.0/0 md5; host replication rep 10.0.0.5/32 md5": true,
-		"hostssl all all 0.0.0.0/0 cert; host all all 10.0.0.5/32 md5":     true,
-	} {
-		rules := ParseRules(HBA{Lines: strings.Split(lines, "; "), ClosedByDefault: true}.ListClientLines())
-		if got := FindBypass(rules, "s", proxies); (got.Code != "") != isBypassed {
-			t.Errorf("%s: %q", lines, got)
-		}
-		if got := FindBypass(rules, "s", nil); got.Code != "" {
-			t.Errorf("%s, without a proxy: %q", lines, got)
-		}
-	}
-}

@@ -108,7 +108,7 @@ func rejectsAll(reject, admitting fsm.AuthLine, database string, sources netip.P
 	matchesDatabase := slices.ContainsFunc(reject[databaseColumn], func(d fsm.AuthToken) bool {
 		return d.IsKeyword("all") || isLiteralName(d) && d.Text == database
 	})
-	network, ok := ruleNetwork(reject)
+	network, ok := reject.Network()
 	matchesSources := reject[addressColumn][0].IsKeyword("all") ||
 		ok && network.Overlaps(sources) && network.Bits() <= sources.Bits()
 	matchesRoles := reject[userColumn][0].IsKeyword("all") || slices.Equal(reject[userColumn], admitting[userColumn])
@@ -135,7 +135,7 @@ func (h HBA) listFamilies() []netip.Prefix {
 
 // listClientNetworks returns the networks from which a TCP line may admit clients that can reach the server.
 func (h HBA) listClientNetworks(line fsm.AuthLine) []netip.Prefix {
-	network, ok := ruleNetwork(line)
+	network, ok := line.Network()
 	switch {
 	case line[addressColumn][0].IsKeyword("all"):
 		return h.listFamilies()

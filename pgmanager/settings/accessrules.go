@@ -37,7 +37,7 @@ type AccessRules struct {
 	ruleFiles    map[string][]string // for each of the user's lines in the file, the files that the line reads
 	written      []string            // the lines of the generated pg_hba.conf
 	adoptedError fsm.Condition       // reports the invalid lines in the pg_hba.conf of an adopted server
-	loadedRules  []pgformat.Rule     // the reported rules at the last check that found no invalid line
+	loaded       *accessReport       // the report at the last check that found no invalid line
 
 	databases       atomic.Pointer[[]string] // the managed databases; initially nil
 	report          atomic.Pointer[accessReport]
@@ -62,10 +62,10 @@ func (a *AccessRules) SetDatabases(names []string) { a.databases.Store(&names) }
 
 // accessReport holds what the node reports about pg_hba.conf and pg_ident.conf.
 type accessReport struct {
-	Invalid     fsm.Conditions // the lines that do not load
-	lockout     fsm.Condition  // zero unless the rules reject every TCP client of some database
-	rules       []pgformat.Rule
-	clientRules []pgformat.Rule // the rules without those for the cluster's nodes
+	Invalid fsm.Conditions // the lines that do not load
+	lockout fsm.Condition  // zero unless the rules reject every TCP client of some database
+	rules   []pgformat.Rule
+	lines   []fsm.AuthLine // see ListLinesInForce
 }
 
 // maxReportedLines limits how many invalid lines a node reports, because the report is stored in the Raft state.
@@ -122,13 +122,12 @@ func (a *AccessRules) write(template *pgformat.HBA, policy failurePolicy) (chang
 		changed, adoptedErr = a.files.writeAdoptedBlock(adopted, hba, keepsOriginal)
 	}
 	allLines := a.written
-	clientLines := hba.ListClientLines()
 	dir := a.host.RunDir
 	if keepsOriginal { // Matriarch has taken over a running server that still uses the lines of its own pg_hba.conf.
 		problems, lockout = nil, fsm.Condition{}
 		if own, err := ReadClientRules(a.host.Account, adopted.HBAFile); err == nil {
-			allLines = own
-			clientLines = own
+			hba.Lines = nil
+			allLines = append(strings.Split(string(pgformat.RenderAdoptedHBA(hba)), "\n"), own...)
 			dir = filepath.Dir(adopted.HBAFile)
 		}
 	}
@@ -137,11 +136,20 @@ func (a *AccessRules) write(template *pgformat.HBA, policy failurePolicy) (chang
 	if extra := len(problems) - maxReportedLines; extra > 0 {
 		problems = append(problems[:maxReportedLines], fsm.MoreAccessRulesFail.With(extra))
 	}
-	rulesChanged := a.publishReport(&accessReport{
-		Invalid: problems, lockout: lockout, rules: a.expandRules(allLines, dir),
-		clientRules: a.expandRules(clientLines, dir),
-	})
+	report := &accessReport{Invalid: problems, lockout: lockout, rules: a.expandRules(allLines, dir)}
+	if !hba.OmitClientRules || keepsOriginal {
+		for _, rule := range report.rules {
+			report.lines = append(report.lines, rule.Line)
+		}
+	}
+	rulesChanged := a.publishReport(report)
 	return changed || hbaChanged || identChanged || rulesChanged, errors.Join(hbaErr, identErr, adoptedErr)
+}
+
+// ListLinesInForce returns the lines of the server's pg_hba.conf, with their references to files expanded. It returns
+// nil while the lines for clients are unknown or omitted.
+func (a *AccessRules) ListLinesInForce() []fsm.AuthLine {
+	return cmp.Or(a.report.Load(), new(accessReport)).lines
 }
 
 // publishReport stores the invalid lines and the current pg_hba.conf rules for the node's status report. It returns
@@ -151,8 +159,11 @@ func (a *AccessRules) publishReport(r *accessReport) (rulesChanged bool) {
 	if !slices.ContainsFunc(r.rules, pgformat.Rule.TrustsAddress) { // They serve only to find trust lines.
 		r.rules = nil
 	}
-	if a.adoptedError.Code != "" && a.loadedRules != nil { // PostgreSQL keeps its former rules.
-		r.rules = a.loadedRules
+	if a.adoptedError.Code != "" && a.loaded != nil { // PostgreSQL keeps its former rules.
+		r.lines = a.loaded.lines
+		if a.loaded.rules != nil {
+			r.rules = a.loaded.rules
+		}
 	}
 	old := a.report.Swap(r)
 	if len(r.Invalid) > 0 && (old == nil || !slices.Equal(old.Invalid, r.Invalid)) {
@@ -254,7 +265,7 @@ func (a *AccessRules) check(ctx context.Context, c *pgx.Conn, pid int, policy fa
 // replaces them. The caller holds a.mu.
 func (a *AccessRules) recordRefusedRules(hbaFile string, refused []refusedRule) {
 	if report := a.report.Load(); report != nil && len(refused) == 0 && a.adoptedError.Code == "" {
-		a.loadedRules = report.rules
+		a.loaded = report
 	}
 	a.adoptedError = fsm.Condition{}
 	if hbaFile != a.host.HBAFile() {

@@ -93,9 +93,8 @@ type Findings struct {
 	SyncResets uint64
 	ReadOnly   ReadOnly // valid only on a primary
 
-	Conditions  fsm.Conditions
-	Rules       []pgformat.Rule // the rules of pg_hba.conf if one of them trusts an address, and nil otherwise
-	ClientRules []pgformat.Rule // the rules of pg_hba.conf without those for the cluster's nodes
+	Conditions fsm.Conditions
+	Rules      []pgformat.Rule // the rules of pg_hba.conf if one of them trusts an address, and nil otherwise
 }
 
 // Audit returns the results of the latest check of the server's settings, and first repeats the check if one is due.
@@ -128,7 +127,7 @@ func (a *Auditor) Audit(
 	if report := a.Access.report.Load(); report != nil {
 		found.Conditions.Add(report.Invalid...)
 		found.Conditions.Add(report.lockout)
-		found.Rules, found.ClientRules = report.rules, report.clientRules
+		found.Rules = report.rules
 	}
 	return found, nil
 }

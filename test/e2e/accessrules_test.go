@@ -55,17 +55,12 @@ func TestAccessRules(t *testing.T) {
 		mustRun(t, n1, "config", "set", "--add-hba", trust, "--yes")
 		o.waitProblem("proxy-exposes-trust")
 		o.runNext(n1, trust)
-		waitOutput(c, "every client of the proxy", func() cluster.Result { return n2.CLI("doctor") })
+		waitOutput(c, "log in without a password", func() cluster.Result { return n2.CLI("doctor") })
 		o.runNext(n1)
 		o.waitResolved("proxy-exposes-trust")
 
-		mustRun(t, n1, "config", "set", "--add-hba", "host all all 192.0.2.0/24 reject", "--yes")
-		o.waitProblem("proxy-bypasses-rule")
-		mustRun(t, n1, "config", "set", "--drop-hba", "host all all 192.0.2.0/24 reject", "--yes")
-		o.waitResolved("proxy-bypasses-rule")
-
 		editConfig(t, n2, func(f *config.Config) { f.PostgreSQL.HBA = []string{trust} })
-		waitOutput(c, "every client of the proxy", func() cluster.Result { return n2.CLI("config", "validate") })
+		waitOutput(c, "log in without a password", func() cluster.Result { return n2.CLI("config", "validate") })
 		editConfig(t, n2, func(f *config.Config) { f.PostgreSQL.HBA = nil })
 
 		banned := filepath.Join(c.Dir, "banned")

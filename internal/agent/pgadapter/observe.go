@@ -102,7 +102,6 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 		RaisesLimits: o.RaisesLimits, SetAsidePaths: setAside, Conditions: o.Conditions, HasStarted: o.HasStarted,
 	}
 	out.Conditions.Add(ob.access.checkLogin(o), pgformat.FindExposure(o.Rules, t.Self, t.Proxies))
-	out.Conditions.Add(pgformat.FindBypass(o.ClientRules, t.Self, t.Proxies))
 	out.Conditions.Add(ob.pg.Logins.Condition())
 	out.Conditions.Add(checkReplicationLimits(ob.pg.Host.Config, t)...)
 	if len(setAside) > 0 && ob.pg.Data.IsSetAsideLimitReached() {

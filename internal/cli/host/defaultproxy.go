@@ -71,5 +71,5 @@ func describeProxyPort(p config.Proxy) string {
 	if p.Primary.Listen == "" {
 		return ""
 	}
-	return fmt.Sprintf("proxy          %s (pg_hba.conf sees its clients as this host)\n", p.Primary.Listen)
+	return fmt.Sprintf("proxy          %s\n", p.Primary.Listen)
 }

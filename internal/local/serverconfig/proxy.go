@@ -99,10 +99,9 @@ func addInterfaceAddresses(
 	return resolved, err
 }
 
-// FindOwnExposure returns a condition (a problem to report) if clients of the node's own proxy could log in to
-// PostgreSQL without authenticating. That happens if a pg_hba.conf line trusts the proxy's address, because PostgreSQL
-// sees all these clients at that address. Only the lines in the node's configuration file are checked. The cluster-wide
-// lines and other nodes' proxies are known only to a running node.
+// FindOwnExposure returns a condition (a problem to report) if a pg_hba.conf line trusts the address of the node's own
+// proxy. Only the lines in the node's configuration file are checked. The cluster-wide lines and other nodes' proxies
+// are known only to a running node.
 func FindOwnExposure(ctx context.Context, cfg config.Config) fsm.Condition {
 	self := fsm.Node{Name: cfg.Node.Name, Proxy: DescribeProxy(ctx, cfg)}
 	if !self.Proxy.RoutesTo(fsm.GroupID(cfg.Node.Group)) {
@@ -111,8 +110,8 @@ func FindOwnExposure(ctx context.Context, cfg config.Config) fsm.Condition {
 	return pgformat.FindExposure(pgformat.ParseRules(cfg.PostgreSQL.HBA), self.ID, []fsm.Node{self})
 }
 
-// FindClusterExposure returns a condition (a problem to report) if clients of any node's proxy could log in to
-// PostgreSQL on node n without authenticating. It checks the pg_hba.conf lines that the cluster state sets for n.
+// FindClusterExposure returns a condition (a problem to report) if node n trusts the address of any node's proxy. It
+// checks the pg_hba.conf lines that the cluster state sets for n.
 func FindClusterExposure(s *fsm.State, n fsm.Node) fsm.Condition {
 	rules := pgformat.ParseRules(s.ParametersOf(n.ID, s.RevisionOf(n.ID)).HBA)
 	if !slices.ContainsFunc(rules, pgformat.Rule.TrustsAddress) {

@@ -78,6 +78,10 @@ func (l *link) answer(ctx context.Context, all handlers, request message) {
 // write sends a message, or else closes the link.
 func (l *link) write(m message, body any) {
 	m.Body, _ = json.Marshal(body)
+	const maxEnvelopeSize = 1 << 10
+	if m.Method == "" && len(m.Body) > maxMessageSize-maxEnvelopeSize { // The peer would close the link.
+		m.Body, m.Error = nil, fmt.Sprintf("the answer exceeds %d MB", maxMessageSize>>20)
+	}
 	_ = l.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
 	if json.NewEncoder(l.conn).Encode(m) != nil { // Encode writes once, so concurrent messages do not mix.
 		_ = l.conn.Close()

@@ -9,11 +9,12 @@ import (
 	"time"
 
 	"matriarch/internal/proxy"
+	"matriarch/internal/proxy/access"
 	"matriarch/internal/proxy/login"
 	"matriarch/internal/util/poll"
 )
 
-// These constants limit the requests that clients can cause. The three kinds of requests and the five kinds of
+// These constants limit the requests that clients can cause. The four kinds of requests and the five kinds of
 // questions together stay below maxHandlers, so they cannot delay the other messages on the link.
 const (
 	maxClientRequests   = 8  // of each kind
@@ -55,6 +56,15 @@ func (s *server) FetchVerifier(ctx context.Context, r proxy.VerifierRequest) (v 
 			return v, err
 		}
 	}
+}
+
+func (s *server) FetchAccessPolicy(ctx context.Context, address string) (access.Policy, error) {
+	release, err := s.slots.Acquire(ctx, string(fetchPolicy), maxClientRequests)
+	if err != nil {
+		return access.Policy{}, err
+	}
+	defer release()
+	return fetchPolicy.call(ctx, s.agent.Load(), address)
 }
 
 func (s *server) BroadcastCancel(ctx context.Context, key []byte) bool {

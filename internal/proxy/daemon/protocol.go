@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/proxy"
+	"matriarch/internal/proxy/access"
 	"matriarch/internal/proxy/login"
 )
 
@@ -32,6 +33,7 @@ const (
 	fetchVerifier   method[proxy.VerifierRequest, login.Verifier]     = "fetch_verifier"
 	broadcastCancel method[[]byte, bool]                              = "broadcast_cancel"
 	askAboutBackend method[proxy.BackendQuestion, proxy.BackendReply] = "ask_about_backend"
+	fetchPolicy     method[string, access.Policy]                     = "fetch_policy"
 )
 
 // Config is everything that is fixed for the life of a proxy process. The process reads it from standard input.

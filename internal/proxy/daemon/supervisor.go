@@ -25,6 +25,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/proxy"
+	"matriarch/internal/proxy/access"
 	"matriarch/internal/proxy/login"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
@@ -49,8 +50,9 @@ type Agent interface {
 	// FetchVerifier and BroadcastCancel implement these methods of proxy.MoveSource.
 	FetchVerifier(context.Context, proxy.VerifierRequest) (login.Verifier, error)
 	BroadcastCancel(ctx context.Context, key []byte) (bool, error)
-	// AskAboutBackend implements that method of proxy.Source.
+	// AskAboutBackend and FetchAccessPolicy implement these methods of proxy.Source.
 	AskAboutBackend(context.Context, proxy.BackendQuestion) (proxy.BackendReply, error)
+	FetchAccessPolicy(ctx context.Context, address string) (access.Policy, error)
 }
 
 // Supervisor keeps one proxy process running, and supplies it and all retired processes with routes.
@@ -238,6 +240,7 @@ func (s *Supervisor) buildHandlers(p *process) handlers {
 		return s.agent.Stopping(ctx, t), nil
 	})
 	fetchVerifier.handle(all, s.agent.FetchVerifier)
+	fetchPolicy.handle(all, s.agent.FetchAccessPolicy)
 	broadcastCancel.handle(all, s.agent.BroadcastCancel)
 	askAboutBackend.handle(all, func(ctx context.Context, q proxy.BackendQuestion) (proxy.BackendReply, error) {
 		ctx, cancel := context.WithTimeout(ctx, q.Timeout)

@@ -69,6 +69,7 @@ func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy, fault func() fsm.
 		func(ctx context.Context, q proxy.BackendQuestion) (proxy.BackendReply, error) {
 			return answerAboutBackend(ctx, commits, q)
 		})
+	proxy.ReadAccessPolicy.Handle(e.Router, (&policyReader{pg: pg}).read)
 	var sessions limit.Semaphores
 	proxy.ReadVerifier.Handle(e.Router, func(ctx context.Context, r proxy.VerifierRequest) (login.Verifier, error) {
 		release, err := sessions.Acquire(ctx, "", 1) // Failed logins must not use up the superuser's connections.
@@ -168,7 +169,7 @@ func (r *certificateReader) findPassThroughReason(s *fsm.State) string {
 	case needsCertificate:
 		return "an access rule requires a client certificate"
 	case isRestricted:
-		return "only PostgreSQL can enforce ssl_tls13_ciphers, ssl_groups and ssl_ecdh_curve"
+		return proxy.RestrictedTLSReason
 	case !r.pg.Host.TLS:
 		return "the node's file sets PostgreSQL's ssl parameters"
 	case cfg.Certificates.CertFile != "" && cfg.Certificates.CAFile == "":
@@ -177,10 +178,12 @@ func (r *certificateReader) findPassThroughReason(s *fsm.State) string {
 	return ""
 }
 
+var tls13Parameters = []string{"ssl_tls13_ciphers", "ssl_groups", "ssl_ecdh_curve"}
+
 // restrictsTLS13 reports whether the parameters choose the ciphers of TLS 1.3, or a curve other than the default.
 func restrictsTLS13(parameters map[string]string) bool {
 	for name, value := range parameters {
-		if slices.Contains([]string{"ssl_tls13_ciphers", "ssl_groups", "ssl_ecdh_curve"}, strings.ToLower(name)) &&
+		if slices.Contains(tls13Parameters, strings.ToLower(name)) &&
 			!slices.Contains([]string{"", "prime256v1", "X25519:prime256v1"}, value) {
 			return true
 		}

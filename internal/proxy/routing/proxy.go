@@ -108,7 +108,8 @@ func (p *Proxy) Stats() []proxy.ListenerStats {
 		if reason, _ := p.refusals.Load(all[i].Kind); reason != nil {
 			all[i].RefusalReason = fmt.Sprint(reason)
 		}
-		all[i].PassThroughReason, _ = p.certificates.lastReason.Load().(string)
+		ownReason, _ := p.certificates.lastReason.Load().(string)
+		all[i].PassThroughReason = cmp.Or(ownReason, all[i].PassThroughReason)
 	}
 	return all
 }
