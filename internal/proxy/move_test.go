@@ -29,7 +29,20 @@ CREATE EXTENSION dblink;
 CREATE FUNCTION run(q text) RETURNS int LANGUAGE plpgsql AS 'BEGIN EXECUTE q; RETURN 1; END -- €';
 CREATE FUNCTION set_region(r text) RETURNS void LANGUAGE plpgsql AS $$BEGIN EXECUTE 'SET app.region = ' || r; END$$;
 CREATE FUNCTION set_shift() RETURNS text RETURN set_config('app.shift', 'night', false);
-CREATE FUNCTION set_locally(n text) RETURNS text RETURN set_config(n, '1', true);`
+CREATE FUNCTION set_locally(n text) RETURNS text RETURN set_config(n, '1', true);
+CREATE FUNCTION context(n text) RETURNS text RETURN nullif(current_setting(n, true), '');
+CREATE TABLE guarded AS TABLE documents; ALTER TABLE guarded ENABLE ROW LEVEL SECURITY;
+CREATE POLICY own ON guarded USING (tenant = coalesce(context('app.in_helper'), tenant));
+CREATE VIEW reader AS SELECT current_setting('app.in_view', true); ALTER ROLE app SET app.of_role = a;
+CREATE VIEW writer AS SELECT set_config('app.by_view', 'v', false);
+CREATE DOMAIN setter AS text DEFAULT set_config('app.by_domain', 'o', false);
+CREATE TABLE setters (a text DEFAULT set_config('app.by_default', 'd', false), b setter,
+	CHECK (set_config('app.by_check', 'c', false) > ''));
+CREATE TRIGGER t BEFORE INSERT ON setters FOR EACH ROW WHEN (set_config('app.by_trigger', 't', false) = '')
+	EXECUTE FUNCTION suppress_redundant_updates_trigger();
+CREATE FUNCTION echo(x text = set_config('app.by_argument', 'a', false)) RETURNS text RETURN x;
+CREATE FUNCTION on_ddl() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN SET app.by_event = e; END';
+CREATE EVENT TRIGGER e ON ddl_command_end EXECUTE FUNCTION on_ddl();`
 
 const unknownName = notMoved + "it may have set a parameter whose name is unknown"
 
@@ -72,7 +85,18 @@ var stateCases = []struct{ options, before, after, want string }{
 	{"", "SELECT set_shift()", "SHOW app.shift", "night"},
 	{"", "SELECT run('SE' || 'T app.ten' || 'ant = b')", "SELECT count(*) FROM documents", "2"}, // in a policy
 	{"", "SELECT run('SE' || 'T my.lis' || 'ted = 1')", "SHOW my.listed", "1"},
-	{"", "SELECT run('SE' || 'T my.unlis' || 'ted = 1')", "SHOW my.unlisted", "SQLSTATE 42704"},
+	{"", "SELECT run('SE' || 'T ' || 'my.constant' || ' = 1')", "SHOW my.constant", "1"},
+	{"", "SELECT run('SE' || 'T app.in_' || 'view = b')", "TABLE reader", "b"},
+	{"", "SELECT run('SE' || 'T app.in_' || 'helper = b')", "SELECT count(*) FROM guarded", "2"},
+	{"", "SELECT run('SE' || 'T app.of_' || 'role = b')", "SHOW app.of_role", "b"},
+	{"", "SELECT run('SET ' || name || ' = 1') FROM concat('my', '.x') name", "SHOW my.x", unknownName},
+	{"", "TABLE writer", "SHOW app.by_view", "v"},
+	{"", "INSERT INTO setters DEFAULT VALUES", "SHOW app.by_default", "d"},
+	{"", "INSERT INTO setters DEFAULT VALUES", "SHOW app.by_check", "c"},
+	{"", "INSERT INTO setters DEFAULT VALUES", "SHOW app.by_trigger", "t"},
+	{"", "INSERT INTO setters DEFAULT VALUES", "SHOW app.by_domain", "o"},
+	{"", "SELECT echo()", "SHOW app.by_argument", "a"},
+	{"", "CREATE TABLE fresh ()", "SHOW app.by_event", "e"},
 	{"", "DO $$BEGIN EXECUTE format('SET my.x = %L', 1); END$$", "SHOW my.x", "1"},
 	{"", "SELECT set_locally('my.y'), dblink_get_connections(), setseed(0)", "SELECT 1", "1"},
 	// The following sessions must not keep the others from moving.
@@ -435,6 +459,12 @@ func TestDefinitionsThatEndAllSessionsOfADatabase(t *testing.T) {
 		{"CREATE FUNCTION f(x text) RETURNS text RETURN set_config(x, '', true)", "[]"},
 		{"CREATE FUNCTION g(x text) RETURNS text RETURN set_config(x, '', false)", `function "g" may have set`},
 		{"DROP FUNCTION g", "[]"},
+		{
+			"CREATE PROCEDURE h(n text) LANGUAGE plpgsql AS $$BEGIN EXECUTE format('SET %s = 1', n); END$$",
+			`function "h" may have set`,
+		},
+		{"DROP PROCEDURE h; CREATE VIEW v AS SELECT set_config(user, '', false)", `view or rule of "v" may have set`},
+		{"DROP VIEW v", "[]"},
 		// PostgreSQL does not include set_user, so the test renames dblink to set_user.
 		{"UPDATE pg_extension SET extname = 'set_user' WHERE extname = 'dblink'", "the extension set_user"},
 	} {

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -212,11 +214,15 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	if s.observed.parameters.IsIncomplete {
 		return saved, Obstacle("it " + unknownName)
 	}
-	names, err := h.names.get(h.Context, b, nameKey{s.database, s.user}, s.lastReadyAt, parkedAt)
+	names, guesses, err := h.names.get(h.Context, b, nameKey{s.database, s.user}, s.lastReadyAt, parkedAt)
 	if err != nil {
 		return saved, err
 	}
-	saved, err = readState(b, &s.observed, names)
+	confirmed, err := confirmGuesses(b, slices.AppendSeq(guesses, maps.Keys(s.observed.parameters.Guesses)))
+	if err != nil {
+		return saved, err
+	}
+	saved, err = readState(b, &s.observed, append(names, confirmed...))
 	if err == nil {
 		err = saved.describeStatements(b, s.progress.isUnnamedUnknown || s.observed.isUnnamedTooLong)
 	}

@@ -28,8 +28,9 @@ const (
 	// finalWriteTimeout is how long a client may take to receive the last messages.
 	finalWriteTimeout = time.Second
 
-	stateAdminShutdown    = "57P01"
-	stateLockNotAvailable = "55P03"
+	stateAdminShutdown         = "57P01"
+	stateLockNotAvailable      = "55P03"
+	stateInsufficientPrivilege = "42501"
 )
 
 // Server is a connection to PostgreSQL that has just sent an authentication request, usually AuthenticationOk.

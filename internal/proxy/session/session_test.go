@@ -107,6 +107,6 @@ func TestNamesAreNotReadAfterHold(t *testing.T) {
 	cancel()
 	var names nameCache
 	server := backend{in: bufio.NewReader(strings.NewReader("")), out: io.Discard}
-	_, err := names.get(ctx, server, nameKey{"shop", "anna"}, time.Now(), time.Now())
+	_, _, err := names.get(ctx, server, nameKey{"shop", "anna"}, time.Now(), time.Now())
 	require.ErrorIs(t, err, SlowProbeObstacle)
 }

@@ -21,7 +21,9 @@ const (
 // Parameters collects the names of the parameters that pg_settings may not list. The zero value is empty.
 type Parameters struct {
 	Names map[string]bool
-	// IsIncomplete means that a name is missing. It was computed for set_config, or Add could not record it.
+	// Guesses has the string constants that look like such a name, because a function may set or read them.
+	Guesses map[string]bool
+	// IsIncomplete means that a name is missing. It was computed for SET or set_config, or Add could not record it.
 	IsIncomplete bool
 	// MayHideWarnings means that client_min_messages was set, other than to a level that certainly shows warnings.
 	MayHideWarnings bool
@@ -34,6 +36,11 @@ var (
 	superuserOnlyNames = map[string]bool{"dynamic_library_path": true, "extension_control_path": true}
 	showsWarnings      = regexp.MustCompile(`(?i)^(warning|notice|info|log|debug.?|default)$`)
 	validName          = regexp.MustCompile(`^[a-z_[:^ascii:]][\w$.[:^ascii:]]*$`)
+	plausibleName      = regexp.MustCompile(`^[A-Za-z_][\w$]*(\.[A-Za-z_][\w$]*)+$`)
+	// setWithoutName matches a piece of dynamic SQL that ends, or has a placeholder, before the name of its SET ends.
+	setWithoutName = regexp.MustCompile(`(?i)^set\s+(session\s+)?"?([\w"]*\.[\w".]*)?(%[\dsI]|[{$]|$)`)
+	// formatsWholeName matches a template for format whose first argument is a parameter's whole name.
+	formatsWholeName = regexp.MustCompile(`(?i)^[^%]*set(_config\s*\()?\s*%[sIL]\s*(,|=|to\s)[^;]*;?\s*$`)
 )
 
 // Add records a name. It cannot record a name beyond ASCII, because the client's encoding may change.
@@ -54,6 +61,17 @@ func (p *Parameters) Add(name string) {
 	}
 }
 
+// Guess records text if it looks like the name of a custom parameter, and there is room.
+func (p *Parameters) Guess(text []byte) {
+	if len(p.Guesses) >= maxNames || len(text) > maxNameLength || !plausibleName.Match(text) {
+		return
+	}
+	if p.Guesses == nil {
+		p.Guesses = map[string]bool{}
+	}
+	p.Guesses[strings.ToLower(string(text))] = true
+}
+
 // Scan adds the names in SQL or PL/pgSQL, which ends at a zero byte or with the input. If readMore is not nil, it
 // supplies the parts after sql. Scan returns the numbers of the bind parameters that are names for set_config. The
 // caller must pass their values to Add, or else set IsIncomplete.
@@ -70,7 +88,7 @@ type scanner struct {
 	found           *Parameters
 	depth           int
 	namePositions   []int // the numbers of the bind parameters that are names for set_config
-	hasComputedName bool  // The text passes a computed name to set_config, other than locally.
+	hasComputedName bool  // The text passes a computed name to SET or set_config, other than locally.
 }
 
 func (s *scanner) scanAll() {
@@ -85,28 +103,68 @@ func (s *scanner) scanToken() {
 	switch {
 	case s.acceptToken("set"):
 		s.scanSet()
-	case s.acceptToken("do"):
-		s.scanDo()
+	case s.acceptToken("do", "as"):
+		s.scanBody()
 	case s.acceptCall("set_config"):
 		s.scanSetConfig()
 	case s.acceptCall("current_setting"):
 		if name := s.scanArguments()[0]; name.kind == stringConstant && strings.Contains(name.text, ".") {
 			s.found.Add(name.text)
 		}
-	case (s.kind == stringConstant || s.kind == quotedIdentifier) && bytes.Contains(s.text, []byte(".")):
-		s.scanQuotedText() // The text may be dynamic SQL. It may also be data, so only its names count.
+	case s.kind == stringConstant || s.kind == quotedIdentifier:
+		s.scanQuotedText()
 	default:
 		s.readToken()
 	}
 }
 
-// scanQuotedText reads the current token's text as SQL, and reports whether that SQL computes a name.
-func (s *scanner) scanQuotedText() (hasComputedName bool) {
+// scanQuotedText examines a string, which may be data, a name, or a piece of dynamic SQL.
+func (s *scanner) scanQuotedText() {
+	computesName := !s.continuesString() && hasSetWithoutName(s.text)
+	if bytes.Contains(s.text, []byte(".")) || bytes.Contains(s.text, []byte("set_config")) {
+		if s.kind == stringConstant {
+			s.found.Guess(s.text)
+		}
+		computesName = s.scanTextAsSQL() && startsWith(s.text, "select") || computesName
+	}
+	takesName := computesName && formatsWholeName.Match(s.text)
+	s.readToken()
+	if takesName && s.acceptToken(",") && s.kind == stringConstant && !s.isInexact {
+		s.found.Add(string(s.text))
+		s.readToken()
+		computesName = !s.isAt(",")
+	}
+	s.hasComputedName = s.hasComputedName || computesName
+}
+
+// continuesString reports whether the current string is appended to another, like the SET of a dynamic UPDATE.
+func (s *scanner) continuesString() bool {
+	return s.previous == '|' || s.previous == '+' || s.previous == '\'' ||
+		s.previous == ',' && bytes.HasPrefix(s.text, []byte(" "))
+}
+
+func hasSetWithoutName(text []byte) bool {
+	for statement := range bytes.SplitSeq(text, []byte(";")) {
+		if startsWith(statement, "set") && setWithoutName.Match(bytes.TrimLeft(statement, whiteSpace)) {
+			return true
+		}
+	}
+	return false
+}
+
+const whiteSpace = " \t\r\n"
+
+func startsWith(text []byte, keyword string) bool {
+	text = bytes.TrimLeft(text, whiteSpace)
+	return len(text) >= len(keyword) && bytes.EqualFold(text[:len(keyword)], []byte(keyword))
+}
+
+// scanTextAsSQL reads the current token's text as SQL, and reports whether that SQL computes a name.
+func (s *scanner) scanTextAsSQL() (hasComputedName bool) {
 	inner := scanner{lexer: lexer{input: s.text}, found: s.found, depth: s.depth + 1}
 	if inner.depth <= maxDepth {
 		inner.scanAll()
 	}
-	s.readToken()
 	return inner.hasComputedName || inner.namePositions != nil
 }
 
@@ -154,13 +212,14 @@ func (s *scanner) readParameterName() (name string) {
 	return name
 }
 
-// scanDo examines the body of a DO block, which is the only string that is certainly code.
-func (s *scanner) scanDo() {
+// scanBody examines the body of a DO block or a function, which are the only strings that are certainly code.
+func (s *scanner) scanBody() {
 	if s.acceptToken("language") {
 		s.readToken()
 	}
-	if s.kind == stringConstant && s.scanQuotedText() {
-		s.hasComputedName = true
+	if s.kind == stringConstant {
+		s.hasComputedName = s.scanTextAsSQL() || s.hasComputedName
+		s.readToken()
 	}
 }
 

@@ -21,6 +21,13 @@ var scanCases = map[string][]string{
 		"SELECT current_setting('work_mem'), current_setting('request.x-real-ip'), current_setting(x)",
 		"SELECT 1\x00; SET a.b = 1", "SELECT 'x", "SELECT $a$x", "SELECT ST_DWithin(t.a, t.b, 1.5) FROM s.t",
 		"INSERT INTO notes VALUES ('Call pg_catalog.set_config(x, y, false).')", inBlock("EXECUTE q"),
+		inBlock("EXECUTE 'UPDATE ' || t || ' SET ' || c || ' = 1'"), inBlock("EXECUTE concat('UPDATE ', t, ' SET ', c)"),
+		inBlock("EXECUTE format('UPDATE %I SET %I = 1', t, c)"), inBlock("EXECUTE format('UPDATE t '\n'SET %I = 1', c)"),
+		inBlock("EXECUTE 'SET ROLE ' || r"), inBlock("EXECUTE format('SET search_path TO %I', s)"),
+		inBlock("EXECUTE format('SET LOCAL %I = %L', n, v)"), inBlock("RAISE NOTICE 'set % to %', a, b"),
+		inBlock("EXECUTE format('SELECT set_config(%L, %L, %L)', 'search_path', p, 'false')"),
+		inBlock("EXECUTE format('SELECT set_config(%L, %L, true)', n, v)"),
+		"SELECT 'SET', 'SET NULL', 'Set the table.', 'settings', x LIKE 'set %'",
 	},
 	"a.b": {
 		"SELECT 1; set SESSION A.b TO 2", `SET /* x */ "a" . "b" = 1`, `SET"a.b"=1`, "SET LOCAL a.b = 1",
@@ -31,6 +38,7 @@ var scanCases = map[string][]string{
 		"CREATE OR REPLACE PROCEDURE pg_temp.p() LANGUAGE sql AS 'SET a.b = 1'",
 		"SELECT set_config(CAST('a.b' AS text), '', false)", inBlock("IF x > 1. THEN SET a.b = 1; END IF"),
 		inBlock("EXECUTE format('SET a.b = %L', v)"), "SELECT run('SET a.b = 1')",
+		inBlock("EXECUTE format('SET %s = %L', 'a.b', v)"),
 	},
 	"session.id":           {"SET session.id = 1", "SET SESSION session.id = 1"},
 	"dynamic_library_path": {"SET dynamic_library_path = ''"},
@@ -40,6 +48,14 @@ var scanCases = map[string][]string{
 		"SELECT set_config(x, ARRAY[true, true, true]::text, false)", `SELECT set_config(U&'a\002eb', '', false)`,
 		`SELECT set_config(E'a\056b', '', false)`, "SELECT set_config('a.b'\n'c', '', false)",
 		inBlock("PERFORM set_config($1, 'v', false)"), strings.Repeat("set_config(", 1000),
+		inBlock("EXECUTE format('SET %s = %L', n, v)"), inBlock("EXECUTE format('set session a.%I to %L', n, v)"),
+		inBlock("EXECUTE format('SET %s.%s = 1', 'a', n)"), inBlock("EXECUTE format('SET %s = %L', 'a.' || n, v)"),
+		inBlock("q := 'RESET ROLE; SET ' || n"), inBlock(`EXECUTE 'SET "a.b_' || n || '" = 1'`),
+		inBlock("EXECUTE format($$ SET %1$s = 1 $$, n)"), `DO $$plpy.execute(f"SET {n} = 1")$$`,
+		inBlock("EXECUTE format('SELECT set_config(%L, %L, false)', n, v)"), "SELECT run('SET ' || n) FROM t",
+		inBlock("EXECUTE 'SELECT set_config($1, $2, false)' USING n, v"),
+		inBlock("EXECUTE 'SELECT set_config(' || quote_literal(n) || ', 1, false)'"),
+		"CREATE FUNCTION pg_temp.f(n text) RETURNS text LANGUAGE sql AS 'SELECT set_config(n, n, false)'",
 	},
 }
 
@@ -64,6 +80,20 @@ func TestScanReturnsTheBindParametersThatAreNames(t *testing.T) {
 	got := p.Scan([]byte("SELECT set_config($3::text, $1, false), set_config($2, $1, true)"), nil)
 	if !slices.Equal(got, []int{3}) || p.IsIncomplete {
 		t.Errorf("got %v and %+v", got, p)
+	}
+}
+
+func TestConstantsThatLookLikeNamesAreGuesses(t *testing.T) {
+	var p Parameters
+	p.Scan([]byte(`SELECT f('App.Tenant', '1.5', 'a@b.c', 'The end.', 'a.'), t.c`), nil)
+	if !maps.Equal(p.Guesses, map[string]bool{"app.tenant": true}) {
+		t.Errorf("got %v", p.Guesses)
+	}
+	for i := range 2 * maxNames {
+		p.Guess(fmt.Append(nil, "host.example", i))
+	}
+	if len(p.Guesses) != maxNames || p.IsIncomplete {
+		t.Errorf("%d guesses are recorded; incomplete: %t", len(p.Guesses), p.IsIncomplete)
 	}
 }
 
