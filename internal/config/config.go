@@ -98,7 +98,7 @@ type PostgreSQL struct {
 	SocketDir       string            `yaml:"socket_dir,omitempty"`
 	Superuser       string            `yaml:"superuser"`
 	ReplicationUser string            `yaml:"replication_user"`
-	Parameters      map[string]string `yaml:"parameters,omitempty"`
+	Parameters      map[string]string `keys:"lower" yaml:"parameters,omitempty"`
 	HBA             []string          `yaml:"hba,omitempty"`
 	SetAsideLimit   int               `yaml:"set_aside_limit"`
 	LogFile         string            `yaml:"log_file,omitempty"`

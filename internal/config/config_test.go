@@ -193,7 +193,9 @@ func TestSchemaErrors(t *testing.T) {
 		"list as the file": {"- a", []string{"FILE:1: the file: expected keys and values, found a list"}},
 		"two documents": {
 			"listen: a:1\n---\nlisten: b:1",
-			[]string{"FILE contains more than one YAML document: remove the '---' line and everything after it"},
+			[]string{
+				"FILE:2: the file has more than one YAML document: remove the line '---', and write each key only once",
+			},
 		},
 		"not YAML": {"listen: [", []string{"FILE: yaml: line 1: did not find expected node content"}},
 	} {

@@ -1,7 +1,10 @@
 package config
 
+import "matriarch/internal/config/yamlfile"
+
 // Parse reads YAML over the defaults, without completing or validating it. name stands for the file in errors.
 func Parse(data []byte, name string) (Config, error) {
-	c, _, err := parse(data, name)
+	c := Default()
+	_, err := yamlfile.Decode(name, data, &c)
 	return c, err
 }

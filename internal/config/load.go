@@ -9,11 +9,13 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"time"
 
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/fsm"
+	"matriarch/internal/config/yamlfile"
 	"matriarch/internal/util/durable"
 	"matriarch/internal/util/message"
 )
@@ -34,18 +36,19 @@ func Load(path string) (Config, error) {
 	case err != nil:
 		return Config{}, fmt.Errorf("could not read the configuration file: %w", err)
 	}
-	c, ck, err := parse(data, path)
-	if ck == nil {
+	c := Default()
+	report, err := yamlfile.Decode(path, data, &c)
+	if report == nil {
 		return Config{}, err
 	}
 	c = c.Complete()
-	invalid := &InvalidError{errs: ck.errs, keys: ck.wrongTypes, config: c}
+	invalid := &InvalidError{errs: report.Errors, keys: report.WrongTypes, config: c}
 	for _, p := range c.collectErrors() {
-		if ck.hasRejected(p.path) {
+		if report.HasRejected(p.path) {
 			continue
 		}
 		at := path
-		if line := ck.lines.lineOf(p.path); line > 0 {
+		if line := report.LineOf(p.path); line > 0 {
 			at = fmt.Sprintf("%s:%d", path, line)
 		}
 		invalid.add(p.path, fmt.Errorf("%s: %w", at, p))
@@ -107,47 +110,11 @@ func shortenDurations(n *yaml.Node, v reflect.Value) {
 	if v.Kind() != reflect.Struct {
 		return
 	}
-	fields := fieldsOf(v.Type(), "")
-	for i := 0; i+1 < len(n.Content); i += 2 {
-		if f, ok := findField(fields, n.Content[i].Value); ok {
-			shortenDurations(n.Content[i+1], v.Field(f.index))
+	for _, f := range fieldsOf(v.Type(), "") {
+		for pair := range slices.Chunk(n.Content, 2) {
+			if pair[0].Value == f.key {
+				shortenDurations(pair[1], v.Field(f.index))
+			}
 		}
 	}
-}
-
-// parse reads YAML over the defaults. If only keys or types are wrong, it returns the other settings and the checker
-// together with the error. After any other error the checker is nil.
-func parse(data []byte, name string) (Config, *schemaChecker, error) {
-	c, ck := Default(), &schemaChecker{file: name, lines: lineNumbers{}}
-	dec := yaml.NewDecoder(bytes.NewReader(data))
-	var doc yaml.Node
-	if err := dec.Decode(&doc); errors.Is(err, io.EOF) {
-		return c, ck, nil
-	} else if err != nil {
-		return c, nil, fmt.Errorf("%s: %w", name, err)
-	}
-	if err := dec.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
-		return c, nil, message.Errorf("%s contains more than one YAML document:"+
-			"\nHINT: remove the '---' line and everything after it", name)
-	}
-	ck.checkMapping(doc.Content[0], reflect.TypeFor[Config](), "")
-	if len(ck.errs) > 0 {
-		_ = doc.Decode(&c) // The decoder skips the keys and values that ck has reported.
-		return c, ck, errors.Join(ck.errs...)
-	}
-	if ck.convertedDays {
-		var err error
-		data, err = yaml.Marshal(&doc)
-		if err != nil {
-			return c, nil, fmt.Errorf("%s: %w", name, err)
-		}
-	}
-	// The schemaChecker gives better messages. The strict decoder guarantees that no key is silently ignored if the
-	// schemaChecker misses it.
-	strict := yaml.NewDecoder(bytes.NewReader(data))
-	strict.KnownFields(true)
-	if err := strict.Decode(&c); err != nil {
-		return c, nil, fmt.Errorf("%s: %w", name, err)
-	}
-	return c, ck, nil
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/google/uuid"
 
 	"matriarch/fsm"
+	"matriarch/internal/config/yamlfile"
 	"matriarch/internal/util/message"
 )
 
@@ -229,7 +230,7 @@ func (ps *validationErrors) checkUserTags(t Tags) {
 		path := "node.tags." + name
 		if !tagName.MatchString(name) {
 			ps.add(path, "a tag's name must be 1 to 63 letters, digits, dots, slashes, hyphens and underscores")
-		} else if near := closestMatch(name, known); near != "" {
+		} else if near := yamlfile.ClosestMatch(name, known); near != "" {
 			ps.add(path, "did you mean %s? A custom tag must not resemble a built-in tag", near)
 		}
 		if value := t.User[name]; len(value) > maxTagValue || strings.ContainsFunc(value, isForbiddenInText) {

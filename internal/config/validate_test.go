@@ -232,19 +232,6 @@ func TestValidateReportsAllErrors(t *testing.T) {
 	}
 }
 
-func TestClosestMatch(t *testing.T) {
-	keys := []string{"listen", "advertise", "data_dir", "id"}
-	for key, want := range map[string]string{
-		"lisen": "listen", "lsiten": "listen", "LISTEN": "listen", "advertize": "advertise", "data-dir": "data_dir",
-		"datadir": "data_dir",
-		"ttl":     "", "x": "", "": "", "zone": "", "di": "id",
-	} {
-		if got := closestMatch(key, keys); got != want {
-			t.Errorf("closestMatch(%q) = %q, want %q", key, got, want)
-		}
-	}
-}
-
 func TestTagValues(t *testing.T) {
 	for value, want := range map[string]int{
 		"rack 7": 0, "one\ntwo": 1, "\x1b[2J": 1, strings.Repeat("x", 1025): 1,

@@ -9,7 +9,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"strings"
 
 	"github.com/urfave/cli/v2"
 	"go.yaml.in/yaml/v3"
@@ -17,7 +16,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/config/yamlfile"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
@@ -25,7 +26,7 @@ import (
 
 // parameterDocument is the YAML file of PostgreSQL parameters that "config edit" and "config apply" read.
 type parameterDocument struct {
-	Parameters map[string]*string `yaml:"parameters"`
+	Parameters map[string]*string `keys:"lower" yaml:"parameters"`
 	HBA        []string           `yaml:"hba,omitempty"`
 	Ident      []string           `yaml:"ident,omitempty"`
 }
@@ -38,22 +39,9 @@ func (d parameterDocument) patch(replace bool) ops.ParameterPatch {
 	return ops.ParameterPatch{Values: d.Parameters, HBA: d.HBA, Ident: d.Ident, Replace: replace}
 }
 
-func readDocument(b []byte) (d parameterDocument, err error) {
-	dec := yaml.NewDecoder(bytes.NewReader(b))
-	dec.KnownFields(true)
-	if err := dec.Decode(&d); err != nil && !errors.Is(err, io.EOF) {
-		return d, fmt.Errorf("could not parse the parameters: %w", err)
-	}
-	if err := dec.Decode(&struct{}{}); !errors.Is(err, io.EOF) {
-		return d, errors.New("could not parse the parameters: the file has more than one YAML document")
-	}
-	for name, v := range d.Parameters {
-		if low := strings.ToLower(name); low != name {
-			delete(d.Parameters, name)
-			d.Parameters[low] = v
-		}
-	}
-	return d, nil
+func readDocument(file string, text []byte) (d parameterDocument, err error) {
+	_, err = yamlfile.Decode(file, text, &d)
+	return d, errlist.Join(err)
 }
 
 const documentHead = `# PostgreSQL parameters for %s. An empty file changes nothing.
@@ -87,7 +75,7 @@ func editParameters(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
-	d, err := readDocument(text)
+	d, err := readDocument(file, text)
 	if err == nil && d.isEmpty() {
 		err = f.Done("the file is empty: nothing was changed")
 	} else if err == nil {
@@ -142,7 +130,7 @@ func applyFile(c *cli.Context, f *cmdutil.Factory) (err error) {
 	if err != nil {
 		return f.WrapOpsError(err)
 	}
-	d, err := readDocument(text)
+	d, err := readDocument(file, text)
 	if err == nil && d.isEmpty() {
 		err = message.Errorf("file %s is empty: nothing was changed;"+
 			"\nHINT: to remove all parameters, apply 'parameters: {}' with --replace", file)

@@ -7,15 +7,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"regexp"
 	"slices"
-	"strings"
-
-	"go.yaml.in/yaml/v3"
+	"strconv"
 
 	"matriarch/fsm"
+	"matriarch/internal/config/yamlfile"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/message"
@@ -25,9 +23,9 @@ import (
 // Declaration is the content of the file. docs/reference/containers.md describes the keys. The fields without a JSON
 // name concern only a new cluster, so they are not part of the digest.
 type Declaration struct {
-	Settings         map[string]string `yaml:"settings"` // of the cluster, or of all groups
-	Parameters       map[string]string `yaml:"parameters"`
-	WorkerParameters map[string]string `yaml:"workerParameters"`
+	Settings         map[string]string `keys:"lower" yaml:"settings"` // of the cluster, or of all groups
+	Parameters       map[string]string `keys:"lower" yaml:"parameters"`
+	WorkerParameters map[string]string `keys:"lower" yaml:"workerParameters"`
 	HBA              []string          `yaml:"hba"`
 	Databases        []string          `yaml:"databases"` // in addition to MainDatabase
 	Extensions       []string          `yaml:"extensions"`
@@ -62,14 +60,16 @@ var backupNamePattern = regexp.MustCompile(`^\w[\w.-]*$`)
 // Only a running server can validate the parameters.
 func Parse(text, mainDatabase string, roles Roles) (Declaration, error) {
 	d := Declaration{MainDatabase: mainDatabase, Roles: roles}
-	decoder := yaml.NewDecoder(strings.NewReader(text))
-	decoder.KnownFields(true)
-	if err := decoder.Decode(&d); err != nil && !errors.Is(err, io.EOF) {
-		return d, FailedError{err}
+	if _, err := yamlfile.Decode("declaration", []byte(text), &d); err != nil {
+		return d, FailedError{errlist.Join(err)}
 	}
-	d.Settings = lowerKeys(d.Settings)
-	d.Parameters = lowerKeys(d.Parameters)
-	d.WorkerParameters = lowerKeys(d.WorkerParameters)
+	// The digest must not depend on whether an empty key is present.
+	for _, values := range []*map[string]string{&d.Settings, &d.Parameters, &d.WorkerParameters} {
+		if *values == nil {
+			*values = map[string]string{}
+		}
+	}
+	normalizeBooleans(d.Settings)
 	if err := d.validate(); err != nil {
 		return d, FailedError{err}
 	}
@@ -80,13 +80,16 @@ func Parse(text, mainDatabase string, roles Roles) (Declaration, error) {
 	return d, nil
 }
 
-// lowerKeys returns a copy of values with the keys in lower case. The result is never nil.
-func lowerKeys(values map[string]string) map[string]string {
-	lowered := map[string]string{}
-	for _, key := range listKeys(values) {
-		lowered[strings.ToLower(key)] = values[key]
+// normalizeBooleans replaces YAML's other words for a boolean, such as on and no, in the settings that accept only true
+// and false.
+func normalizeBooleans(settings map[string]string) {
+	table := slices.Concat(fsm.ClusterSettings(&fsm.Settings{}), fsm.GroupSettings(&fsm.Group{}))
+	for key, text := range settings {
+		value, isBool := yamlfile.ParseBool(text)
+		if isBool && table.Set(key, text) != nil && table.Set(key, strconv.FormatBool(value)) == nil {
+			settings[key] = strconv.FormatBool(value)
+		}
 	}
-	return lowered
 }
 
 func listKeys(values map[string]string) []string { return slices.Sorted(maps.Keys(values)) }

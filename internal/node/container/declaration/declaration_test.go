@@ -24,6 +24,11 @@ func TestParseRefusals(t *testing.T) {
 		"restore: {to: latest}":     "need restore.from",
 		"backup: {enabled: true}":   "backup.name",
 
+		"databases: [b]\n---\nsettings: {strict: true}": "more than one YAML document",
+		"parameters: {work_mem: 1MB, Work_Mem: 2MB}":    "duplicate key",
+		"workerParameters: {jit: on, JIT: off}":         "duplicate key",
+		"settings: {ttl: 9s, TTL: 30s}":                 "duplicate key",
+
 		"{backup: {enabled: true, name: a}, restore: {from: a}}":      "new name",
 		"{backup: {enabled: true, name: a}, settings: {backup: off}}": "cannot contain backup",
 	} {
@@ -38,6 +43,13 @@ func mustParse(t *testing.T, text string) Declaration {
 	d, err := Parse(text, "app", Roles{AppUser: "app"})
 	require.NoError(t, err)
 	return d
+}
+
+func TestSettingsAcceptYAMLBooleans(t *testing.T) {
+	d := mustParse(t, "settings: {strict: on, failsafe: Yes, early_failover: False, postgresql_tls: on, backup: off}")
+	require.Equal(t, map[string]string{
+		"strict": "true", "failsafe": "true", "early_failover": "false", "postgresql_tls": "on", "backup": "off",
+	}, d.Settings)
 }
 
 func TestChangeResetsOnlyWhatWasDeclared(t *testing.T) {
