@@ -28,10 +28,20 @@ var problemPredicates = map[ProblemCode]string{
 // readOnlyEffect precedes the sentence of a read-only condition.
 const readOnlyEffect = "clients cannot write: "
 
-// describeCondition returns a condition's sentence, and for an unsafe setting also why Matriarch overrides it.
+// describeCondition returns a condition's sentence, and for an overridden setting also the reason or the remedy.
 func describeCondition(c fsm.Condition) string {
-	why := pgformat.WhyForbidden(c.OverriddenParameter())
-	return c.String() + when(why != "", ": "+why)
+	name := c.OverriddenParameter()
+	switch {
+	case name == "":
+		return c.String()
+	case pgformat.WhyForbidden(name) != "":
+		return c.String() + ": " + pgformat.WhyForbidden(name)
+	case name == "port" || name == "listen_addresses":
+		return c.String() + ": remove that line, and set postgresql.listen in the node's configuration file"
+	case pgformat.IsChosenByMatriarch(name):
+		return c.String() + ": remove that line, because Matriarch manages this parameter"
+	}
+	return c.String() + ": remove that line, and run 'matriarch config set -p " + name + "=VALUE'"
 }
 
 // describeProblem returns the text for some kinds of problems on a node. It selects the node's conditions (the faults

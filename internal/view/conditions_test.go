@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/fsm/decide"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
@@ -97,9 +98,14 @@ func TestRulesExplainAFault(t *testing.T) {
 }
 
 func TestOverriddenSettingIsExplained(t *testing.T) {
-	got := view.SettingWarnings(fsm.Conditions{fsm.SettingOverridden.With("f", 3, "fsync", "'off'")})
-	require.Len(t, got, 1)
-	require.Contains(t, got[0], "has no effect: with fsync off")
+	for name, want := range map[coded.Parameter]string{
+		"fsync": "has no effect: with fsync off", "port": "postgresql.listen", "hot_standby": "Matriarch manages",
+		"max_connections": "config set -p max_connections=", "wal_level": "config set -p wal_level=",
+	} {
+		got := view.SettingWarnings(fsm.Conditions{fsm.SettingOverridden.With("f", 3, name, "'off'")})
+		require.Len(t, got, 1)
+		require.Contains(t, got[0], want)
+	}
 }
 
 func TestConditionsAreWordedFromPlainArguments(t *testing.T) {

@@ -190,6 +190,12 @@ func (s Settings) IsReserved(name string) bool {
 	return ok || slices.Contains(commandLineOnly, name)
 }
 
+// IsChosenByMatriarch reports whether the user's parameters cannot change the named setting.
+func IsChosenByMatriarch(name string) bool {
+	_, isFixed := Settings{TLS: &TLS{}, Citus: true}.fixed()[name]
+	return isFixed && restrictedParameters[name] == nil && !slices.Contains(AgentAppliedSettings, name)
+}
+
 // StandbyOnlyDefaults has the defaults of the parameters that make Citus read from standbys. With any other value, a
 // primary cannot write to distributed tables. A session keeps the values with which it started, even after a reload.
 var StandbyOnlyDefaults = map[string]string{"citus.use_secondary_nodes": "never", "citus.cluster_name": "default"}

@@ -112,6 +112,9 @@ func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress Pro
 	if err := settings.MakeStandby(c.Host, l.Dir); err != nil {
 		return err
 	}
+	if err := settings.ForgetOriginalLines(c.Host); err != nil {
+		return err
+	}
 	swap := host.Swap{From: l.Dir, Stamp: l.Stamp, Note: note, SystemID: src.systemID, Lineage: up.Lineage}
 	if err := c.Data.Replace(swap); err != nil {
 		return err

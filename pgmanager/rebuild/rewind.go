@@ -109,6 +109,9 @@ func (r *Rewinder) rewind(
 		if err := r.rewindFilesWithRetries(ctx, up, src, from, progress); err != nil {
 			return err
 		}
+		if err := settings.ForgetOriginalLines(r.Host); err != nil {
+			return err
+		}
 	}
 	if err := settings.MakeStandby(r.Host, r.Host.DataDir); err != nil {
 		return err

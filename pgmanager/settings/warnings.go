@@ -66,26 +66,6 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 	return out
 }
 
-// checkOverridden returns a condition for each unsafe setting, such as fsync=off, that the user's files contain and
-// Matriarch overrides.
-func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
-	safe := pgformat.SafeOverrides(a.Host.Tools().Version.Major())
-	rows, _ := c.Query(ctx, `SELECT sourcefile, sourceline, lower(name), coalesce(setting, '')
-		FROM pg_file_settings
-		WHERE lower(name) = ANY($1) AND sourcefile <> $2 ORDER BY seqno`,
-		slices.Collect(maps.Keys(safe)), a.Host.ManagedFile())
-	var file, name, value string
-	var line int
-	_, err = pgx.ForEachRow(rows, []any{&file, &line, &name, &value}, func() error {
-		if !pgformat.SameValue(value, safe[name]) {
-			shown := a.Host.ReportableValue(name, pgformat.QuoteSetting(value))
-			out.Add(fsm.SettingOverridden.With(coded.File(file), line, coded.Parameter(name), shown))
-		}
-		return nil
-	})
-	return out, err
-}
-
 // checkSessionLibraries returns a condition for each value of session_preload_libraries that names a missing library.
 // Such a value makes client logins fail. The agent can still log in, because its sessions override the parameter.
 func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
