@@ -189,8 +189,8 @@ linters:
             - matriarch/internal/util/message$
         config:
           list-mode: strict
-          files: ["**/internal/config/*.go", "!$test"]
-          allow: [$gostd, go.yaml.in/yaml/v3, github.com/google/renameio/v2, github.com/google/uuid, matriarch/fsm$, matriarch/internal/util/durable$, matriarch/internal/util/message$]
+          files: ["**/internal/config/*.go", "**/internal/config/yamlfile/*.go", "!$test"]
+          allow: [$gostd, matriarch/internal/config/yamlfile$, go.yaml.in/yaml/v3, github.com/google/renameio/v2, github.com/google/uuid, matriarch/fsm$, matriarch/internal/util/durable$, matriarch/internal/util/message$]
         terminal:
           list-mode: strict
           files: ["**/internal/util/tty/*.go", "**/internal/util/progress/*.go", "!$test"]

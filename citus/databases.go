@@ -19,9 +19,9 @@ import (
 // ensureDatabase prepares one database on one primary for Citus. It creates whichever of these is missing: the
 // database, the Citus extension, the schema matriarch, and the stored password for connections between nodes. A
 // database that a user has dropped is not created again. The error is ErrNewerTerm if a Raft leader of a higher term
-// has written to the database. If changesOwner is true, the pool's role becomes the owner of the extension.
+// has written to the database. The argument newOwner is that of plan.CreateExtension.
 func (p *Pool) ensureDatabase(
-	ctx context.Context, addr plan.Addr, database string, locale map[string]string, changesOwner bool,
+	ctx context.Context, addr plan.Addr, database string, locale map[string]string, newOwner *string,
 ) error {
 	if err := p.createDatabase(ctx, addr, database, locale); err != nil {
 		return fmt.Errorf("could not create database %s on %s: %w", database, addr, err)
@@ -31,7 +31,7 @@ func (p *Pool) ensureDatabase(
 		return fmt.Errorf("could not prepare database %s for Citus: %w", database, err)
 	}
 	defer pgxutil.Close(c)
-	err = p.prepareDatabase(ctx, c, changesOwner)
+	err = p.prepareDatabase(ctx, c, newOwner)
 	return metadata.Wrap(err, "could not prepare database %s on %s for Citus", database, addr)
 }
 
@@ -166,7 +166,7 @@ func formatLocaleOptions(locale map[string]string, template plan.Database) strin
 	return strings.Join(options, " ")
 }
 
-func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bool) error {
+func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, newOwner *string) error {
 	if _, err := c.Exec(ctx, "CREATE EXTENSION IF NOT EXISTS citus"); err != nil {
 		return fmt.Errorf("CREATE EXTENSION citus failed (is Citus installed, and first in "+
 			"shared_preload_libraries?): %w", err)
@@ -191,8 +191,8 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bo
 		if err := distributeSuperuser(ctx, tx, p.Dialer.Superuser()); err != nil {
 			return err
 		}
-		if changesOwner {
-			if _, err := tx.Exec(ctx, pgformat.OwnCitusSQL); err != nil {
+		if newOwner != nil {
+			if _, err := tx.Exec(ctx, pgformat.SetCitusOwnerSQL(*newOwner)); err != nil {
 				return fmt.Errorf("changing the owner of extension citus: %w", err)
 			}
 		}

@@ -177,14 +177,14 @@ func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {
 		t.Fatal(got)
 	}
 	c := f.Servers[0]
-	c.Exec(citustest.AppDB, `CREATE ROLE "The Shop" LOGIN`, `ALTER TABLE items OWNER TO "The Shop"`)
+	c.Exec(citustest.AppDB, `CREATE ROLE "The Shop" LOGIN PASSWORD 'secret'`, `ALTER TABLE items OWNER TO "The Shop"`)
 	if got := status(); !strings.Contains(got, "role The Shop owns table public.items") ||
 		!strings.Contains(got, "group 0") {
 		t.Errorf("problems %q, want the role, its table and the group that refuses the role", got)
 	}
 	for _, s := range f.Servers {
 		if s != c && !c.Real { // The stand-in does not propagate roles.
-			s.Exec(citustest.AppDB, `CREATE ROLE "The Shop" LOGIN`)
+			s.Exec(citustest.AppDB, `CREATE ROLE "The Shop" LOGIN PASSWORD 'secret'`)
 		}
 		s.Exec(citustest.AppDB, "INSERT INTO pg_dist_authinfo VALUES (0, 'The Shop', 'password=secret')")
 	}

@@ -24,5 +24,5 @@ func (p *Pool) EnsureDatabase(ctx context.Context, term uint64, addr plan.Addr, 
 	p.Gate.mu.Lock()
 	defer p.Gate.mu.Unlock()
 	p.setTerm(term)
-	return p.ensureDatabase(ctx, addr, database, nil, false)
+	return p.ensureDatabase(ctx, addr, database, nil, nil)
 }

@@ -35,15 +35,16 @@ func (o tableOwner) problem(g fsm.GroupID, addr plan.Addr) plan.Finding {
 	return code.With(coded.Role(o.name), coded.Relation(o.table), g, addr, pgformat.QuoteIdent(o.name))
 }
 
-// ownerCheck is the result of the Raft leader's last search for refused table owners in one database.
+// ownerCheck is the result of the Raft leader's last search for refused roles in one database.
 type ownerCheck struct {
-	at      time.Time
-	refused []plan.Finding
+	at              time.Time
+	passwordVersion int64 // the sum of all groups' plan.Actual.PasswordVersion
+	refused         []plan.Finding
 }
 
-// checkOwners returns the refused table owners of the round's database that clients can log in as. It searches again if
-// the last result is older than the pool's OwnerCheckInterval. Only a complete search of all primaries replaces that
-// result. A switchover that begins to pause clients cancels the search.
+// checkOwners returns the refused roles of the round's database that clients can log in as. It searches again if a
+// password has changed, or if the last result is older than the pool's OwnerCheckInterval. Only a complete search of
+// all primaries replaces that result. A switchover that begins to pause clients cancels the search.
 //
 // A new primary may not have the old one's password file, so a change of primary makes the search due. It is left
 // to the next round, because clients may be waiting for the addresses in other databases.
@@ -60,33 +61,49 @@ func (r *round) checkOwners(ctx context.Context, havePrimariesChanged bool) []pl
 	if len(last.refused) > 0 { // An operator is waiting for the effect of a repair.
 		interval /= 6
 	}
-	if time.Since(last.at) < interval || len(r.seen) < len(r.want.PrimaryEndpoints()) {
+	var version int64
+	for _, a := range r.seen {
+		version += a.PasswordVersion
+	}
+	isDue := time.Since(last.at) >= interval || version != last.passwordVersion
+	if !isDue || len(r.seen) < len(r.want.PrimaryEndpoints()) {
 		return last.refused
 	}
 	ctx, done := r.Gate.yieldToPause(ctx)
 	defer done()
-	refused, err := r.Admin.findRefusedOwners(ctx, r.want, r.seen, r.borrowSession)
+	refused, err := r.Admin.findRefusedRoles(ctx, r.want, r.seen, r.borrowSession)
 	if err == nil {
 		last.refused = slices.DeleteFunc(refused, func(f plan.Finding) bool { return !f.FailsQueries() })
 	}
-	last.at = time.Now()
+	last.at, last.passwordVersion = time.Now(), version
 	r.ownerChecks[r.want.Database] = last
 	return last.refused
+}
+
+// findRefusedRoles reports the roles as which Citus must connect from one node to another, but cannot. After an error,
+// the list may be incomplete.
+func (adm *Admin) findRefusedRoles(
+	ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual, open sessionOpener,
+) ([]plan.Finding, error) {
+	if seen[0].Extension == "" {
+		return nil, nil
+	}
+	groups := listGroupsWithMetadata(want, seen)
+	owners, ownersErr := adm.findRefusedOwners(ctx, want, groups, open)
+	stale, err := adm.findStalePasswords(ctx, want, groups, open)
+	return append(owners, stale...), errors.Join(ownersErr, err)
 }
 
 // findRefusedOwners reports the roles that own distributed tables but cannot connect from one node to another. Citus
 // creates, copies and moves a table as its owner, so one such role makes create_distributed_table and rebalancing fail
 // for all roles. After an error, the list may be incomplete.
 func (adm *Admin) findRefusedOwners(
-	ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual, open sessionOpener,
+	ctx context.Context, want plan.Wanted, groups []fsm.GroupID, open sessionOpener,
 ) ([]plan.Finding, error) {
-	if seen[0].Extension == "" {
-		return nil, nil
-	}
 	var mu sync.Mutex
 	var all metadata.Parallel
 	found := map[string]tableOwner{}
-	groups, primaries := listGroupsWithMetadata(want, seen), want.PrimaryEndpoints()
+	primaries := want.PrimaryEndpoints()
 	for _, g := range groups {
 		all.Go(func() error {
 			owners, err := adm.listOwnersWithoutCredentials(ctx, primaries[g], open)
@@ -174,5 +191,5 @@ func isLoginRefused(ctx context.Context, c *pgx.Conn, role string, addr plan.Add
 	if err := c.QueryRow(ctx, checkConnectionSQL, addr.Host, addr.Port).Scan(&connects); err != nil || connects {
 		return connects, err
 	}
-	return false, fmt.Errorf("the coordinator cannot connect to %s", addr)
+	return false, fmt.Errorf("could not connect from one node to %s", addr)
 }

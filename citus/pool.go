@@ -20,7 +20,7 @@ import (
 type Pool struct {
 	Dialer *metadata.Dialer
 	Admin  Admin
-	// OwnerCheckInterval is the time between two searches for table owners that cannot log in between nodes.
+	// OwnerCheckInterval is the time between two searches for roles that cannot log in between nodes.
 	OwnerCheckInterval time.Duration
 
 	Gate Gate // Its lock guards the fields below.

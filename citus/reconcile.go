@@ -295,7 +295,7 @@ func (r *round) createExtension(ctx context.Context, s plan.CreateExtension) err
 	if s.Group != 0 && r.seen[s.Group].Missing && locale == nil { // The coordinator's database must exist first.
 		return nil
 	}
-	err := r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database, locale, s.ChangesOwner)
+	err := r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database, locale, s.NewOwner)
 	if err == nil && s.Group == 0 && r.seen[0].Extension == "" {
 		return r.copyPasswordsFromOtherDatabases(ctx)
 	}

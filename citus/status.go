@@ -114,7 +114,7 @@ func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus
 	d := DatabaseStatus{Database: want.Database, Waits: plan.Waits(want, seen)}
 	d.Prepared = adm.listOldPrepared(want, seen)
 	d.AwaitingStandbys = plan.ListAwaitingStandbys(want, seen[0])
-	refused, _ := adm.findRefusedOwners(ctx, want, seen, adm.Dialer.DialOnce) // A failed server is reported anyway.
+	refused, _ := adm.findRefusedRoles(ctx, want, seen, adm.Dialer.DialOnce) // A failed server is reported anyway.
 	orphans := adm.findOrphanedShards(ctx, want, seen, adm.Dialer.DialOnce)
 	d.Problems = slices.Concat(plan.Problems(want, seen), orphans, refused)
 	if len(d.Waits) > 0 {

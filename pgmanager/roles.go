@@ -32,7 +32,7 @@ type verifiedPassword struct{ password, verifier string }
 // the comparison is deliberately expensive.
 func (r *Roles) hasPassword(want host.Role, verifier string) bool {
 	pair := verifiedPassword{want.Password, verifier}
-	if last, _ := r.verified.Load(want.Name); last != pair && !host.VerifierMatches(verifier, want.Password) {
+	if last, _ := r.verified.Load(want.Name); last != pair && !pgformat.VerifierMatches(verifier, want.Password) {
 		return false
 	}
 	r.verified.Store(want.Name, pair)

@@ -37,7 +37,7 @@ const (
 
 // Config holds the credentials with which a Dialer opens sessions.
 type Config struct {
-	User      string                   // the role that logs in, and that becomes the owner of the extension citus
+	User      string                   // the role that logs in, and that may become the owner of the extension citus
 	Superuser string                   // the operator's role, which has the same credentials; empty means User
 	Password  func() string            // returns the current password
 	TLS       pgformat.TLS             // used if the connections between nodes use certificates

@@ -63,13 +63,35 @@ const observeServer = `SELECT pg_is_in_recovery(),
 	coalesce((SELECT extversion FROM pg_extension WHERE extname = 'citus'), ''),
 	coalesce(current_setting('citus.version', true), ''),
 	to_regclass('matriarch.conductor') IS NOT NULL AND to_regclass('matriarch.sequence_blocks') IS NOT NULL,
-	EXISTS (SELECT FROM pg_extension WHERE extname = 'citus' AND pg_get_userbyid(extowner) <> current_user),
 	coalesce(` + pgformat.SchemaObstacleSQL + `, ''),
 	coalesce((SELECT json_agg(x) FROM (SELECT gid, database, owner AS user, extract(epoch
 		FROM clock_timestamp() - prepared)::bigint AS seconds
 		FROM pg_prepared_xacts ORDER BY starts_with(gid, 'citus_') DESC,
 			rank() OVER (PARTITION BY database, substring(gid FROM '^citus_[0-9]+') ORDER BY prepared), prepared
 		LIMIT 20) x), '[]'), ` + databaseSQL
+
+// isExposedSQL is an expression whose value is plan.Ownership.IsExposed. The role pg_database_owner stands for the
+// database's owner, and the grantee 0 for PUBLIC. Other sessions never look for a function in a temporary schema.
+const isExposedSQL = `EXISTS (SELECT FROM (
+		SELECT unnest(datdba || ARRAY(SELECT grantee FROM aclexplode(datacl) WHERE privilege_type = 'CREATE'))
+			FROM pg_database WHERE datname = current_database()
+		UNION ALL
+		SELECT unnest(nspowner || ARRAY(SELECT grantee FROM aclexplode(nspacl) WHERE privilege_type = 'CREATE'))
+			FROM (SELECT DISTINCT nspowner, nspacl FROM pg_namespace) schemas
+	) creators (id) WHERE id <> 'pg_database_owner'::regrole AND id NOT IN (SELECT oid FROM pg_authid WHERE rolsuper))
+	OR EXISTS (SELECT FROM pg_shdepend
+		WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
+			AND classid = 'pg_proc'::regclass AND deptype = 'o'
+			AND CASE WHEN refobjid NOT IN (SELECT oid FROM pg_authid WHERE rolsuper) THEN
+				NOT (SELECT pg_is_other_temp_schema(pronamespace) FROM pg_proc WHERE oid = objid) END)`
+
+// ownershipSQL is an expression whose value is a plan.Ownership in JSON. Its superusers may still lack credentials.
+const ownershipSQL = `(SELECT json_build_object(
+		'owner', nullif(pg_get_userbyid(extowner), current_user), 'initial', pg_get_userbyid(10),
+		'superusers', ARRAY(SELECT rolname FROM pg_roles WHERE rolsuper AND rolcanlogin AND rolname <> current_user
+			AND (oid = 10 OR NOT ` + pgformat.IsOwnRoleSQL + `)),
+		'is_exposed', ` + isExposedSQL + `)
+	FROM pg_extension WHERE extname = 'citus')`
 
 // nodesDigestSQL is an expression whose value is a digest of all rows of pg_dist_node.
 const nodesDigestSQL = `(SELECT encode(sha256(convert_to(coalesce(string_agg(n::text, ' ' ORDER BY nodeid), ''),
@@ -102,7 +124,7 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 	var tl int64
 	var obstacle string
 	err := q.QueryRow(ctx, observeServer, prepared).Scan(
-		&a.InRecovery, &tl, &a.Extension, &a.Library, &a.Ready, &a.HasOtherOwner, &obstacle, &a.Prepared, &a.Database)
+		&a.InRecovery, &tl, &a.Extension, &a.Library, &a.Ready, &obstacle, &a.Prepared, &a.Database)
 	if err != nil {
 		return plan.Actual{}, fmt.Errorf("reading the server's recovery state and extensions: %w", err)
 	}
@@ -123,10 +145,13 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 		(SELECT last_value + is_called::int FROM pg_dist_groupid_seq),
 		(SELECT json_agg(rolename) FROM pg_dist_authinfo JOIN pg_roles ON rolname = rolename
 			WHERE nodeid = 0 AND NOT ` + pgformat.IsOwnRoleSQL + `),
-		(SELECT coalesce(json_object_agg(nodeid, poolinfo), '{}') FROM pg_dist_poolinfo)`
+		(SELECT coalesce(json_object_agg(nodeid, poolinfo), '{}') FROM pg_dist_poolinfo),
+		(SELECT coalesce(sum(i.xmin::text::bigint + r.xmin::text::bigint), 0)::bigint
+			FROM pg_dist_authinfo i JOIN pg_authid r ON rolname = rolename), ` + ownershipSQL
 	var digest string
 	err = q.QueryRow(ctx, local, prepared).Scan(
-		&a.LocalGroup, &a.AuthinfoHash, &digest, &a.NextGroup, &a.RolesWithPassword, &a.Pool)
+		&a.LocalGroup, &a.AuthinfoHash, &digest, &a.NextGroup, &a.RolesWithPassword, &a.Pool, &a.PasswordVersion,
+		&a.Ownership)
 	if err != nil {
 		return plan.Actual{}, fmt.Errorf("reading pg_dist_local_group: %w", err)
 	}
@@ -192,6 +217,9 @@ func (d *Dialer) ObserveAll(
 					return c.QueryRow(ctx, isMissingSQL, at.Database).Scan(&a.Dropped)
 				})
 			}
+			a.Ownership.Superusers = slices.DeleteFunc(a.Ownership.Superusers, func(role string) bool {
+				return role != d.Superuser() && !slices.Contains(a.RolesWithPassword, role)
+			})
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {

@@ -19,10 +19,14 @@ func Diff(want Wanted, actual map[fsm.GroupID]Actual) []Step {
 	areAllManaged := len(want.Origin.Awaited) == 0 && len(actual) == len(want.Primaries)
 	for _, g := range want.Groups() {
 		a, ok := actual[g]
-		changesOwner := a.HasOtherOwner && areAllManaged
+		step := CreateExtension{Group: g}
+		if owner := chooseOwner(g, actual); areAllManaged && a.Extension != "" && owner != a.Ownership.Owner {
+			step.NewOwner = &owner
+		}
+		isIncomplete := a.Missing || a.Extension == "" || !a.Ready
 		wasDropped := a.Dropped || a.ExtensionDropped
-		if ok && !a.InRecovery && !wasDropped && (a.Missing || a.Extension == "" || !a.Ready || changesOwner) {
-			d.add(CreateExtension{Group: g, ChangesOwner: changesOwner})
+		if ok && !a.InRecovery && !wasDropped && (isIncomplete || step.NewOwner != nil) {
+			d.add(step)
 		}
 	}
 	d.diffCoordinator()

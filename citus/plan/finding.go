@@ -68,7 +68,7 @@ func (f Finding) String() string {
 
 // FailsQueries reports whether the finding is a problem that makes the distributed queries of clients fail.
 func (f Finding) FailsQueries() bool {
-	return f.Is(DatabaseDropped, ExtensionDropped, MetadataLost, OwnerWithoutPassword)
+	return f.Is(DatabaseDropped, ExtensionDropped, MetadataLost, OwnerWithoutPassword, StalePassword)
 }
 
 // InDatabase returns a copy of findings with the Database field of each element set to database.

@@ -187,6 +187,13 @@ var (
 			"creating, copying and moving shards fails for all roles; store its password in pg_dist_authinfo with "+
 			"'matriarch citus set-password %s'", role, table, group, address, quotedRole)
 	})
+	StalePassword = coded.Declare4(findingCode("stale_password"), func(
+		role arg[coded.Role], group arg[fsm.GroupID], address arg[Addr], quotedRole arg[string],
+	) string {
+		return fmt.Sprintf("role %s cannot log in to group %s at %s with its stored password, so its distributed "+
+			"queries fail; store its current password with 'matriarch citus set-password %s'", role, group, address,
+			quotedRole)
+	})
 	PoolsFail = coded.Declare1(findingCode("pools_fail"), func(failures arg[error]) string {
 		return "Citus cannot connect through the connection pool of " + strings.ReplaceAll(string(failures),
 			"\n", ", nor of ")

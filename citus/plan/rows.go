@@ -38,7 +38,6 @@ type Actual struct {
 	Library          fsm.CitusVersion // of the loaded library
 	Package          fsm.CitusVersion // in citus.control; read only in short-lived sessions, because that is slow
 	Ready            bool             // schema matriarch is complete and pg_dist_authinfo is current
-	HasOtherOwner    bool             // the extension does not belong to the role of Matriarch's sessions
 	InRecovery       bool
 	Timeline         fsm.Timeline // 0 in recovery
 	LocalGroup       fsm.GroupID
@@ -48,9 +47,12 @@ type Actual struct {
 	Prepared         []Prepared     // the oldest prepared transactions of each database and initiator
 	AuthinfoHash     string         // hash of the superuser's entry in pg_dist_authinfo; empty if none
 	Database         Database
+	Ownership        Ownership
 
 	// RolesWithPassword lists the roles that have a row for all nodes in pg_dist_authinfo, except Matriarch's.
 	RolesWithPassword []string
+	// PasswordVersion changes whenever one of these roles or rows changes.
+	PasswordVersion int64
 }
 
 // HasVersionMismatch reports whether Citus refuses to work in the database, because the library rejects the version of

@@ -18,8 +18,8 @@ type Step interface {
 // CreateExtension is the step that creates the database, the Citus extension and the schema matriarch on a group's
 // primary.
 type CreateExtension struct {
-	Group        fsm.GroupID
-	ChangesOwner bool // the extension exists, and must belong to Matriarch's role
+	Group    fsm.GroupID
+	NewOwner *string // the role that must get the existing extension, if any; empty means Matriarch's role
 }
 
 // SetCoordinatorHost is the step that creates the coordinator's own row in pg_dist_node.

@@ -73,6 +73,7 @@ func TestCitusProblemsThatClientsFeelFailTheCheck(t *testing.T) {
 	for code, isFelt := range map[plan.FindingCode]bool{
 		plan.OwnerWithoutPassword.Code(): true, plan.ExtensionDropped.Code(): true, plan.DatabaseDropped.Code(): true,
 		plan.MetadataLost.Code(): true, plan.OwnerCannotLogIn.Code(): false, plan.ForeignClone.Code(): false,
+		plan.StalePassword.Code(): true,
 	} {
 		c := view.NewCluster(statusWith(func(st *view.Status) {
 			st.Metadata.Synced = false

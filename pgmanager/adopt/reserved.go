@@ -38,7 +38,7 @@ func (ad *Adopter) CheckReservedNames(ctx context.Context, a Adoption, databases
 func (ad *Adopter) ReturnCitus(ctx context.Context, a Adoption) error {
 	return ad.runInAllDatabases(ctx, a, "reassign the objects of Matriarch's roles", `DO $$ BEGIN
 		PERFORM FROM pg_extension WHERE extname = 'citus' AND extowner = to_regrole('`+pgformat.ManagerRole+`');
-		IF FOUND THEN `+pgformat.OwnCitusSQL+`; END IF; END $$`)
+		IF FOUND THEN `+pgformat.SetCitusOwnerSQL("")+`; END IF; END $$`)
 }
 
 // ReturnObjects gives everything that Matriarch's superusers own to the superuser that the Adopter logs in as, and

@@ -2,15 +2,8 @@ package host
 
 import (
 	"context"
-	"crypto/hmac"
-	"crypto/pbkdf2"
 	"crypto/rand"
-	"crypto/sha256"
-	"crypto/subtle"
-	"encoding/base64"
 	"encoding/hex"
-	"fmt"
-	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -28,7 +21,7 @@ type Passwords struct {
 // Probe returns the password of pgformat.ProbeRole. It is derived from the superuser's password, so that every node
 // knows it and a password rotation replaces it.
 func (p Passwords) Probe() string {
-	return hex.EncodeToString(mac([]byte(p.Superuser), pgformat.ProbeRole))
+	return hex.EncodeToString(pgformat.HMAC([]byte(p.Superuser), pgformat.ProbeRole))
 }
 
 // Role is one of Matriarch's database roles with its password.
@@ -125,36 +118,5 @@ const scramIterations = 4096 // PostgreSQL's default
 func NewVerifier(password string) (string, error) {
 	salt := make([]byte, 16)
 	_, _ = rand.Read(salt) // never fails
-	return deriveVerifier(password, salt, scramIterations)
-}
-
-func deriveVerifier(password string, salt []byte, iterations int) (string, error) {
-	salted, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
-	if err != nil {
-		return "", fmt.Errorf("could not derive the SCRAM verifier: %w", err)
-	}
-	stored := sha256.Sum256(mac(salted, "Client Key"))
-	b64 := base64.StdEncoding.EncodeToString
-	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, b64(salt), b64(stored[:]),
-		b64(mac(salted, "Server Key"))), nil
-}
-
-func mac(key []byte, text string) []byte {
-	h := hmac.New(sha256.New, key)
-	h.Write([]byte(text))
-	return h.Sum(nil)
-}
-
-// VerifierMatches reports whether a stored SCRAM-SHA-256 verifier was derived from password.
-func VerifierMatches(stored, password string) bool {
-	rest, ok := strings.CutPrefix(stored, "SCRAM-SHA-256$")
-	head, _, ok2 := strings.Cut(rest, "$")
-	count, salt64, ok3 := strings.Cut(head, ":")
-	n, err := strconv.Atoi(count)
-	salt, err2 := base64.StdEncoding.DecodeString(salt64)
-	if !ok || !ok2 || !ok3 || err != nil || err2 != nil || n < 1 || n > 1_000_000 {
-		return false
-	}
-	want, err := deriveVerifier(password, salt, n)
-	return err == nil && subtle.ConstantTimeCompare([]byte(want), []byte(stored)) == 1
+	return pgformat.DeriveVerifier(password, salt, scramIterations)
 }

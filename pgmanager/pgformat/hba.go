@@ -59,7 +59,7 @@ type HBA struct {
 }
 
 // ManagerRole is a second superuser role that only Matriarch's nodes use. It lets a node connect from any address even
-// if an operator has altered the main superuser. It also owns the extension citus and calls its functions, so that the
+// if an operator has altered the main superuser. It also calls Citus' functions and may own its extension, so that the
 // connections which Citus opens get the role's parameters. It has the superuser's password and client certificate.
 const ManagerRole = "matriarch_manager"
 

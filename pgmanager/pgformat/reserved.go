@@ -128,11 +128,17 @@ func (r Role) EnsureSQL() string {
 		QuoteLiteral(r.Name), QuoteIdent(r.Name), r.Attributes, settings.String())
 }
 
-// OwnCitusSQL makes the current role the owner of the extension citus, for which PostgreSQL has no command. Citus runs
-// its maintenance daemon and parts of a shard move as that owner. Its sessions cache the owner until the catalog entry
-// of pg_dist_partition changes. PostgreSQL records no dependencies on the role with OID 10.
-const OwnCitusSQL = `WITH extension AS (
-		UPDATE pg_extension SET extowner = quote_ident(current_user)::regrole WHERE extname = 'citus'
+// SetCitusOwnerSQL returns statements that give the extension citus to a role, or to the current role if the name is
+// empty. PostgreSQL has no command for that. Citus runs its maintenance daemon and parts of a shard move as that owner.
+// Its sessions cache the owner until the catalog entry of pg_dist_partition changes. PostgreSQL records no dependencies
+// on the role with OID 10.
+func SetCitusOwnerSQL(role string) string {
+	name := "current_user"
+	if role != "" {
+		name = QuoteLiteral(role)
+	}
+	return `WITH extension AS (
+		UPDATE pg_extension SET extowner = quote_ident(` + name + `)::regrole WHERE extname = 'citus'
 		RETURNING (SELECT oid FROM pg_database WHERE datname = current_database()) AS database, tableoid AS catalog,
 			oid, extowner
 	), former AS (
@@ -140,3 +146,4 @@ const OwnCitusSQL = `WITH extension AS (
 	) INSERT INTO pg_shdepend
 		SELECT database, catalog, oid, 0, 'pg_authid'::regclass, extowner, 'o' FROM extension WHERE extowner <> 10;
 	UPDATE pg_class SET relname = relname WHERE oid = 'pg_dist_partition'::regclass`
+}

@@ -62,7 +62,7 @@ func (p *provisioner) ensurePassword(ctx context.Context, conn *pgx.Conn, env En
 	var verifier string
 	err := conn.QueryRow(ctx, "SELECT coalesce(rolpassword, '') FROM pg_authid WHERE rolname = $1", login.Name).
 		Scan(&verifier)
-	if err != nil || host.VerifierMatches(verifier, login.Password) {
+	if err != nil || pgformat.VerifierMatches(verifier, login.Password) {
 		return err
 	}
 	err = discovery.CheckSameFiles(env.digestFiles(), p.discovery.FetchStatuses(ctx, env.listOtherHosts()))

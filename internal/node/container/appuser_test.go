@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/pgtest"
 )
 
@@ -35,7 +36,7 @@ func TestAppUserPasswordIsNotLogged(t *testing.T) {
 	var verifier string
 	for _, env.App.Password = range []string{"first", "very secret"} {
 		verifier = ensure()
-		if !host.VerifierMatches(verifier, env.App.Password) {
+		if !pgformat.VerifierMatches(verifier, env.App.Password) {
 			t.Errorf("the role does not have the password %q", env.App.Password)
 		}
 	}
@@ -43,7 +44,7 @@ func TestAppUserPasswordIsNotLogged(t *testing.T) {
 		t.Error("an unchanged password got a new verifier")
 	}
 	second := pgtest.Value[string](p, "SELECT rolpassword FROM pg_authid WHERE rolname = 'migrator' AND rolcanlogin")
-	if !host.VerifierMatches(second, env.Migration.Password) {
+	if !pgformat.VerifierMatches(second, env.Migration.Password) {
 		t.Error("the role for migrations does not have its password")
 	}
 	log, err := os.ReadFile(p.Host.ServerLogFile)

@@ -1,4 +1,4 @@
-package host
+package pgformat
 
 import (
 	"testing"
@@ -10,7 +10,7 @@ import (
 func TestVerifier(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		pw := rapid.StringMatching(`[ -~]{1,40}`).Draw(t, "password")
-		v, err := deriveVerifier(pw, rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "salt"), 64)
+		v, err := DeriveVerifier(pw, rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "salt"), 64)
 		require.NoError(t, err)
 		require.True(t, VerifierMatches(v, pw), "%+v: %+v", pw, v)
 		require.False(t, VerifierMatches(v, pw+"x"), "%+v: %+v", pw, v)
