@@ -392,7 +392,8 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		return err
 	}
 	n.postgres = pgadapter.New(pgadapter.Config{
-		Self: e.Self.NodeID, Instance: n.pg, Sentinel: n.sentinel, Archive: n.backups.Archiver, Log: e.Log,
+		Names: n.names,
+		Self:  e.Self.NodeID, Instance: n.pg, Sentinel: n.sentinel, Archive: n.backups.Archiver, Log: e.Log,
 		State: e.Consensus.State, LinkSecurity: e.LinkSecurity, OpenBackup: n.backups.OpenBackup, Jobs: &e.Jobs,
 		Submit: e.Consensus.Submit,
 	})
@@ -502,18 +503,21 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 	n.http.Start(ctx, g)
 	startLoops(ctx, g, n.member.MaintainRecords, n.member.AnnounceStart, n.member.WatchForDuplicate,
 		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run, n.restartForIncarnation,
-		n.prefetchVoters)
+		n.prefetchAddresses)
 }
 
-// prefetchVoters keeps the addresses of the Raft voters known. A follower first connects to most of them when it has
-// lost the leader, and that election must not depend on DNS.
-func (n *node) prefetchVoters(ctx context.Context) error {
+// prefetchAddresses keeps the addresses of the Raft voters and of the group's members known. A node first connects to
+// most of them when it has lost the leader or its primary, and that failover must not depend on DNS.
+func (n *node) prefetchAddresses(ctx context.Context) error {
 	return poll.Every(ctx, time.Second, func() {
 		raft := n.Env.Consensus.Status()
 		for id, suffrage := range raft.Suffrage {
 			if suffrage == fsm.Voter {
 				n.names.Prefetch(ctx, raft.Peers[id])
 			}
+		}
+		for _, member := range n.Env.State().Members(n.Env.Group()) {
+			n.names.Prefetch(ctx, member.Postgres)
 		}
 	})
 }

@@ -157,6 +157,8 @@ type Upstream struct {
 	SystemID string // the expected identifier, for Clone and Rewind; empty means Config.SystemID
 	Security pgformat.Security
 	Relay    bool // the upstream is itself a standby
+	// FallbackIP is where a standby connects if Host fails, as it does during a DNS outage. It may be empty.
+	FallbackIP string
 }
 
 // Address returns host:port.
@@ -182,6 +184,10 @@ func (c Config) PrimaryConninfo(u Upstream) string {
 	}
 	if u.Relay { // The slot's name contains the epoch, which excludes standbys of other epochs.
 		ci["target_session_attrs"] = "standby"
+	}
+	if u.FallbackIP != "" {
+		ci["host"] = u.Host + "," + u.Host
+		ci["hostaddr"] = "," + u.FallbackIP
 	}
 	if u.Database != "" {
 		ci["dbname"] = u.Database

@@ -9,6 +9,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/util/dnscache"
 	"matriarch/pgmanager"
 )
 
@@ -21,6 +22,7 @@ const activationTimeout = time.Hour
 type Configurator struct {
 	server
 	slots *SlotManager
+	names *dnscache.Cache
 
 	runningVersion atomic.Int64 // the server_version_num of the last observation, or 0 if the server did not answer
 

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/agent/forecast"
+	"matriarch/internal/util/dnscache"
 	"matriarch/internal/util/jobwatch"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -22,6 +23,9 @@ const pollInterval = 10 * time.Millisecond
 
 // Config holds the dependencies of the types that implement the agent's interfaces.
 type Config struct {
+	// Names has the members' last known addresses. It may be nil.
+	Names *dnscache.Cache
+
 	Self     fsm.NodeID
 	Instance *pgmanager.Instance
 	Sentinel *Sentinel
@@ -69,7 +73,7 @@ type Adapters struct {
 func New(cfg Config) Adapters {
 	s := server{cfg.Instance, cfg.Sentinel, cfg.LinkSecurity, cfg.Log}
 	slots := &SlotManager{server: s, creating: map[string]bool{}, createErrors: map[string]error{}}
-	conf := &Configurator{server: s, slots: slots}
+	conf := &Configurator{server: s, slots: slots, names: cfg.Names}
 	slots.conf = conf
 	access := &AccessKeeper{server: s, conf: conf, superuser: s.pg.Host.Superuser, jobs: cfg.Jobs}
 	sampler := &forecast.Sampler{PG: s.pg, Jobs: cfg.Jobs}

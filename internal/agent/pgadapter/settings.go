@@ -103,6 +103,7 @@ func (cf *Configurator) prepareUpstream(t agent.Topology, c decide.Conf, syncsSl
 	if err != nil {
 		return nil, err
 	}
+	up.FallbackIP = cf.names.LastKnownAddress(up.Host)
 	up.PassFile, err = cf.pg.Credentials.WriteCredential(c.Epoch, up.Security)
 	return up, err
 }
@@ -121,6 +122,7 @@ func confFromConninfo(t agent.Topology, conninfo string) decide.Conf {
 	if err != nil || values["host"] == "" {
 		return decide.Conf{}
 	}
+	values["host"], _, _ = strings.Cut(values["host"], ",") // The second entry is for Upstream.FallbackIP.
 	for _, n := range t.Members {
 		host, port, err := splitAddress(n.Postgres)
 		if err != nil || host != values["host"] || strconv.Itoa(port) != values["port"] {

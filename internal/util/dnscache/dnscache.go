@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -42,6 +43,16 @@ func (c *Cache) Prefetch(ctx context.Context, address string) {
 	if host != "" && net.ParseIP(host) == nil && (!isKnown || time.Since(e.(entry).foundAt) > prefetchInterval) {
 		c.refresh(ctx, host)
 	}
+}
+
+// LastKnownAddress returns one of a host's last known IP addresses without a lookup, or "". The Cache may be nil.
+func (c *Cache) LastKnownAddress(host string) string {
+	if c != nil {
+		if e, isKnown := c.known.Load(host); isKnown {
+			return slices.Min(e.(entry).addresses)
+		}
+	}
+	return ""
 }
 
 // refresh looks a name up in the background. It forgets a name that no longer exists, because another host may get its
