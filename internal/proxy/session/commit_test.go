@@ -106,7 +106,10 @@ func TestDoubtLastsUntilLateCancelIsSettled(t *testing.T) {
 		var confirmations int
 		s.server.Lifetime = t.Context()
 		s.server.Agent = func(_ context.Context, q Question, _ uint32) Reply {
-			if q == AskActivity || time.Since(began) < 2*maxConfirmTime {
+			if q == AskActivity {
+				return Reply{Answer: IsCancellable}
+			}
+			if time.Since(began) < 2*maxConfirmTime {
 				return Reply{}
 			}
 			confirmations++
