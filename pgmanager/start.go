@@ -83,6 +83,9 @@ func (s *Starter) prepareStart(ctx context.Context) error {
 		s.host.Postmaster.ReleaseStaleLocks()); err != nil {
 		return err
 	}
+	if err := errors.Join(s.data.CheckTablespacesPresent(), s.data.RecordVolume()); err != nil {
+		return err
+	}
 	if err := s.host.MakeRunDirs(); err != nil {
 		return err
 	}

@@ -140,8 +140,9 @@ type Sender struct {
 // that directory.
 type Local struct {
 	HasData bool
-	// Damage says why the control file or PG_VERSION is unusable, and is only displayed. HasData is then true, because
-	// the directory may still have the only copy of some commits. A damaged control file leaves SystemID empty.
+	// Damage says that the control file or PG_VERSION is unusable, or that the directory's volume is missing. It is
+	// only displayed. HasData is then true, because the directory may still have the only copy of some commits.
+	// SystemID is empty without an intact control file.
 	Damage  string
 	Promise fsm.Epoch                  // The node follows no epoch below Promise.
 	Lineage map[fsm.Timeline]fsm.Epoch // Lineage maps each local timeline to the epoch that created it.

@@ -232,7 +232,7 @@ var startingRules = []NodeRule{
 			return f.Local.Damage != "" && !f.Running && !f.Local.Unmanaged && !resumesClone
 		},
 		Then: func(f Facts) (Action, fsm.Reason) {
-			return nil, becausef("%s; repair the file, or run 'matriarch reinit %s' while there is a primary",
+			return nil, becausef("%s; repair that, or run 'matriarch reinit %s' while there is a primary",
 				f.Local.Damage, f.Node.Name)
 		},
 		Class: ClassDamagedData,

@@ -149,7 +149,8 @@ func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone, re
 			return err
 		}
 	}
-	if v.Local.HasData && !v.Local.CloneInterrupted && r.recordedEpoch != x.Epoch {
+	hasVanished := !v.Local.HasData && v.Local.Unfinished == "" && len(v.Local.Lineage) > 0
+	if (v.Local.HasData || hasVanished) && !v.Local.CloneInterrupted && r.recordedEpoch != x.Epoch {
 		r.recordedEpoch = x.Epoch
 		if err := r.control.submit(ctx, fsm.RecordClone{Node: r.self, Reason: reason}); err != nil {
 			r.log.Warn("could not record the reason for the clone in the history", "error", err)

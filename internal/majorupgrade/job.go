@@ -73,6 +73,9 @@ func (j *Job) check(ctx context.Context, req CheckRequest) (res CheckResult, _ e
 		_, err = j.PG.Data.CheckFits(layout)
 	}
 	res.Object(err)
+	if linkErr := j.PG.Data.CheckLinksLeadOutside(); linkErr != nil && err == nil { // Only a clone applies the map.
+		res.Object(fmt.Errorf("the node must first be cloned as a standby: %w", linkErr))
+	}
 	res.DeletesOld = layout.DeletesOld
 	// A missing package comes first, because it causes other objections.
 	installation := j.Converter.CheckInstallation(ctx, req.To, req.Libraries)

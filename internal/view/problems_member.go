@@ -148,7 +148,7 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 		case n.Report.RuleClass == decide.ClassDamagedData:
 			p.Reaction = "does not change its data directory until you decide"
 			if g.HasHolder() { // Otherwise the directory may have the only copy of some commits.
-				p.Step = NextStep{"repair the file, or clone the node again", "matriarch reinit " + m.Name}
+				p.Step = NextStep{"repair that, or clone the node again", "matriarch reinit " + m.Name}
 			}
 		case m.isRebuilding():
 			p.Step = m.rebuildHint()

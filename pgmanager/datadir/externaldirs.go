@@ -199,6 +199,70 @@ func (d *Dir) ContainsDir(externalDirs []ExternalDir, dir string) (found bool) {
 	return found
 }
 
+// checkOutside returns an error if the path dir leads into or through the data directory. A clone or a restore renames
+// the data directory, and would leave a dangling link to dir. The argument name is "pg_wal" or a tablespace's OID.
+func (d *Dir) checkOutside(data RealLocation, name, dir string) error {
+	isInside := false
+	_ = d.Host.Account.Do(func() error { // A path that cannot be resolved fails when it is used.
+		for path := dir; path != filepath.Dir(path); path = filepath.Dir(path) {
+			resolved, err := resolveLinks(path)
+			isInside = isInside || err == nil && strings.HasPrefix(resolved+"/", data.Path+"/")
+		}
+		return nil
+	})
+	switch {
+	case !isInside:
+		return nil
+	case name == host.WALDirName:
+		return message.Errorf("the WAL directory %s is inside the data directory, which would be replaced:"+
+			"\nHINT: set postgresql.wal_dir to a directory outside it, and restart Matriarch", ConfiguredLocation(dir))
+	}
+	return message.Errorf("the location %s of tablespace %s is inside the data directory, which would be replaced:"+
+		"\nHINT: map it to a directory outside with postgresql.tablespace_map, and restart Matriarch",
+		ConfiguredLocation(dir), name)
+}
+
+// CheckTablespacesPresent returns an error if the link of a tablespace leads to none of this server's files.
+// PostgreSQL would start nevertheless, and fail only when it reads a table there.
+func (d *Dir) CheckTablespacesPresent() error {
+	all, err := d.ListExternalDirs(d.Host.DataDir)
+	if err != nil {
+		return err
+	}
+	prefix := fmt.Sprintf("PG_%d_", d.Host.ReadMajorVersion(d.Host.DataDir))
+	for _, p := range all {
+		oid := filepath.Base(p.Link)
+		if oid == host.WALDirName {
+			continue // PostgreSQL checks this link itself.
+		}
+		entries, err := d.Host.Account.ReadDir(p.Link + "/")
+		if errutil.IgnoreNotExist(err) != nil {
+			return fmt.Errorf("could not read tablespace %s: %w", oid, err)
+		}
+		if !slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return strings.HasPrefix(e.Name(), prefix) }) {
+			return message.Errorf("the files of tablespace %s are missing from %s:"+
+				"\nHINT: mount its volume; if they are lost, run 'matriarch reinit %s'", oid, p.Dir, d.Host.Name)
+		}
+	}
+	return nil
+}
+
+// CheckLinksLeadOutside returns an error if the link of pg_wal or of a tablespace leads back into the data directory.
+// Neither pg_rewind nor a major upgrade would keep the files there.
+func (d *Dir) CheckLinksLeadOutside() error {
+	data, err := d.Locate()
+	if err != nil {
+		return err
+	}
+	all, err := d.ListExternalDirs(d.Host.DataDir)
+	for _, p := range all {
+		if err := d.checkOutside(data, filepath.Base(p.Link), p.Dir); err != nil {
+			return err
+		}
+	}
+	return err
+}
+
 // CheckExternalDirsNotShared returns an error if the server's external WAL directory or a tablespace directory contains
 // a subdirectory that belongs to another data directory. pg_rewind would delete that subdirectory.
 func (d *Dir) CheckExternalDirsNotShared() error {

@@ -92,18 +92,26 @@ func (d *Dir) PlanLayout(src Footprint) (Layout, error) {
 		l.WAL, walLocation = ManagedDirFor(dir, "wal", l.Stamp), dir
 	}
 	l.Needs = append(l.Needs, SpaceNeed{walLocation, backupHeadroom + src.WALSize})
+	if err := d.checkOutside(p, host.WALDirName, l.WAL); err != nil {
+		return Layout{}, err
+	}
 	for _, s := range src.Tablespaces {
-		dir := l.TablespaceDir(s.OID, s.Path)
+		dir, err := d.PlanTablespaceDir(l, s.OID, s.Path)
+		if err != nil {
+			return Layout{}, err
+		}
 		l.Tablespaces = append(l.Tablespaces, tablespaceMove{s.Path, dir})
 		l.Needs = append(l.Needs, SpaceNeed{filepath.Dir(dir), s.Size})
 	}
 	return l, nil
 }
 
-// TablespaceDir returns the new local directory for a tablespace, given its OID and its location on the source server.
-func (l Layout) TablespaceDir(oid, location string) string {
+// PlanTablespaceDir returns the new local directory for a tablespace, given its OID and its location on the source
+// server. It refuses a location inside the data directory.
+func (d *Dir) PlanTablespaceDir(l Layout, oid, location string) (string, error) {
 	dir := cmp.Or(l.OldLocations[oid], ConfiguredLocation(location))
-	return ManagedDirFor(cmp.Or(l.TablespaceMap[dir], dir), oid, l.Stamp)
+	dir = ManagedDirFor(cmp.Or(l.TablespaceMap[dir], dir), oid, l.Stamp)
+	return dir, d.checkOutside(l.Location, oid, dir)
 }
 
 // Dirs returns the layout's new directories: first the data directory, then those for the WAL and the tablespaces.

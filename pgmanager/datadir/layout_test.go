@@ -87,3 +87,26 @@ func TestWatchUnpack(t *testing.T) {
 		t.Errorf("%d bytes", size)
 	}
 }
+
+// TestLayoutInsideDataDirectoryIsRefused covers the locations that the swap would rename together with the old data.
+func TestLayoutInsideDataDirectoryIsRefused(t *testing.T) {
+	h := pgtest.NewFakeNode(t)
+	h.Must(os.Symlink(h.Path("ts"), h.Path("big/data/detour")))
+	plan := func(location string) error {
+		_, err := h.Data.PlanLayout(datadir.Footprint{Tablespaces: []datadir.Tablespace{{"7", h.Path(location), 1}}})
+		return err
+	}
+	for _, location := range []string{"big/data/ts", "pgdata/a/b", "big/data", "big/data/detour/fast"} {
+		require.ErrorContains(t, plan(location), "of tablespace 7 is inside the data directory", location)
+	}
+	require.NoError(t, plan("big/data2"))
+	h.Host.TablespaceMap = map[string]string{h.Path("big/data/ts"): h.Path("elsewhere")}
+	require.NoError(t, plan("big/data/ts"))
+
+	require.NoError(t, h.Data.CheckLinksLeadOutside())
+	h.Must(os.Symlink(h.Path("big/data/ts"), h.Path("big/data/pg_tblspc/7")))
+	require.ErrorContains(t, h.Data.CheckLinksLeadOutside(), "tablespace 7")
+
+	h.Host.WALDir = h.Path("big/data/wal")
+	require.ErrorContains(t, plan("elsewhere"), "the WAL directory")
+}

@@ -102,6 +102,8 @@ type LocalState struct {
 	// InstalledRestore is the ID of the last point-in-time restore whose result replaced the data directory.
 	InstalledRestore string `json:"installed_restore,omitempty"`
 
+	// VolumeID identifies the volume on which the server was last started, or on which a clone has begun.
+	VolumeID string `json:"volume,omitempty"`
 	// DirectoryID is the birth time of PG_VERSION, which distinguishes the data directory from its copies.
 	DirectoryID string      `json:"directory,omitempty"`
 	Flushed     FlushRecord `json:"flushed,omitzero"`

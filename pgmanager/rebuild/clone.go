@@ -105,6 +105,9 @@ func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress Pro
 	if err := c.Data.CreateSibling(l.Dir); err != nil {
 		return err
 	}
+	if err := c.Data.RecordVolume(); err != nil { // An interrupted clone continues only on this volume.
+		return err
+	}
 	tl, err := c.fillClone(ctx, up, src, l, progress)
 	if err != nil {
 		return err

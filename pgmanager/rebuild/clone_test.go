@@ -260,3 +260,25 @@ func TestCloneNeedsRoom(t *testing.T) {
 func sourceFor(primary, standby *pgtest.Node) rebuild.Source {
 	return rebuild.Source{Upstream: primary.Upstream(standby, pgtest.Epoch(1))}
 }
+
+// TestMissingTablespaceIsNotPassedOn checks that a server without its tablespace is neither cloned nor started.
+func TestMissingTablespaceIsNotPassedOn(t *testing.T) {
+	p := pgtest.Primary(t)
+	ts := p.MakeDir("ts")
+	p.SQL("CREATE TABLESPACE ts LOCATION " + pgformat.QuoteLiteral(ts))
+	p.SQL("CHECKPOINT")
+	p.Must(os.Rename(ts, ts+".unmounted"))
+	s := pgtest.NewNode(t)
+	err := s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, nil)
+	require.ErrorContains(t, err, "the source server is missing the files of tablespace")
+
+	p.Stop(syscall.SIGINT)
+	_, err = p.Starter.Prepare(p.Ctx())
+	require.ErrorContains(t, err, "are missing from "+ts, "a dangling link")
+	p.MakeDir("ts")
+	_, err = p.Starter.Prepare(p.Ctx())
+	require.ErrorContains(t, err, "are missing from "+ts, "an empty mount point")
+	p.Must(os.Remove(ts))
+	p.Must(os.Rename(ts+".unmounted", ts))
+	p.Start()
+}

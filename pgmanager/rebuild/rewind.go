@@ -103,7 +103,7 @@ func (r *Rewinder) rewind(
 		}
 	}
 	if !pending.NeedsOnlyReplay {
-		if err := r.Data.CheckExternalDirsNotShared(); err != nil {
+		if err := errors.Join(r.Data.CheckLinksLeadOutside(), r.Data.CheckExternalDirsNotShared()); err != nil {
 			return errors.Join(err, r.State.MarkUnfinished("rewind"))
 		}
 		if err := r.rewindFilesWithRetries(ctx, up, src, from, progress); err != nil {

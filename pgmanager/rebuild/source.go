@@ -66,11 +66,17 @@ func InspectSource(ctx context.Context, s *host.Sessions, source host.Upstream) 
 			ErrOtherSystem, info.systemID,
 			want)
 	}
-	rows, _ := c.Query(ctx, `SELECT oid::text, pg_tablespace_location(oid), coalesce(pg_tablespace_size(oid), 0)
+	rows, _ := c.Query(ctx, `SELECT oid::text, pg_tablespace_location(oid), coalesce(pg_tablespace_size(oid), -1)
 		FROM pg_tablespace WHERE starts_with(pg_tablespace_location(oid), '/')`)
 	info.Tablespaces, err = pgx.CollectRows(rows, pgx.RowToStructByPos[datadir.Tablespace])
 	if err != nil {
 		return info, fmt.Errorf("could not list the tablespaces of the source server: %w", err)
+	}
+	for _, t := range info.Tablespaces {
+		if t.Size < 0 { // pg_basebackup would copy an empty location, and pg_rewind would delete the local files.
+			return info, message.Errorf("the source server is missing the files of tablespace %s in %s:"+
+				"\nHINT: mount its volume there, or switch over to a member that has them", t.OID, t.Path)
+		}
 	}
 	if info.Timeline != 0 && info.Timeline != info.checkpointTimeline {
 		_, err = c.Exec(ctx, "CHECKPOINT")

@@ -147,14 +147,18 @@ func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 
 // makeTablespaceDir creates the new local directory for a tablespace, given its OID and its original location.
 func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
-	s, dir := u.staging, u.layout.TablespaceDir(oid, location)
+	s := u.staging
+	dir, err := s.Data.PlanTablespaceDir(u.layout, oid, location)
+	if err != nil {
+		return err
+	}
 	if place := datadir.ConfiguredLocation(location); u.isFromOtherCluster && u.layout.TablespaceMap[place] == "" &&
 		u.isLocationUsed(place) {
 		return message.Errorf("cannot restore tablespace %s:"+
 			"\nDETAIL: %s contains the files of another server:"+
 			"\nHINT: choose another directory with --tablespace-map %[2]s=DIRECTORY", oid, place)
 	}
-	err := s.State.Update(func(rec *host.LocalState) error {
+	err = s.State.Update(func(rec *host.LocalState) error {
 		if !slices.Contains(rec.IncompleteDirs, dir) {
 			rec.IncompleteDirs = append(rec.IncompleteDirs, dir)
 		}

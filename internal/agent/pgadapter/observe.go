@@ -63,7 +63,14 @@ func (ob *Observer) Local() (decide.Local, error) {
 		Lineage: l.Lineage, Pledge: l.Pledge, MaintenanceNumber: l.MaintenanceIndex, IsOlderCopy: l.IsOlderCopy,
 		StoppedAsPrimary: ob.pg.Unlogged.StoppedAsPrimary(),
 	}
-	if l.Unfinished != nil && l.Unfinished.OldDataIntact {
+	var volumeErr error
+	if !local.HasData {
+		volumeErr = ob.pg.Data.CheckSameVolume(l)
+	}
+	if volumeErr != nil {
+		local.HasData = true
+		local.Damage = volumeErr.Error()
+	} else if l.Unfinished != nil && l.Unfinished.OldDataIntact {
 		local.CloneInterrupted = true
 	} else if l.Unfinished != nil {
 		local.Unfinished = "unfinished " + l.Unfinished.Kind

@@ -1,6 +1,7 @@
 package pgadapter
 
 import (
+	"os"
 	"slices"
 	"testing"
 	"time"
@@ -129,4 +130,18 @@ func TestArchiveIsUsedUntilTheUpstreamSendsAMessage(t *testing.T) {
 			t.Error("the standby of an idle primary must count as streaming without a message")
 		}
 	}
+}
+
+// TestMissingVolumeCountsAsDamage checks that the node waits for an operator, and does not resume a clone either.
+func TestMissingVolumeCountsAsDamage(t *testing.T) {
+	h := pgtest.NewFakeNode(t)
+	h.Must(h.Data.RecordVolume())
+	h.Must(h.State.MarkUnfinished("clone"))
+	h.Must(os.Rename(h.Path("big"), h.Path("unmounted")))
+	observer := Observer{server: server{pg: h.Instance}}
+	local, err := observer.Local()
+	require.NoError(t, err)
+	require.Contains(t, local.Damage, "volume may not be mounted")
+	require.True(t, local.HasData)
+	require.Empty(t, local.Unfinished)
 }
