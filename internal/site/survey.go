@@ -12,7 +12,6 @@ import (
 
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/fsm/decide"
 	"matriarch/internal/backup"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/view"
@@ -112,7 +111,7 @@ func (st *Standby) isLinkTooSlow(ctx context.Context, s *fsm.State, g fsm.Group)
 	if err != nil {
 		return false, err
 	}
-	security := pgformat.Security(decide.LinkSecurity(s))
+	security := pgformat.Security(s.Cluster.Settings.PostgresTLS)
 	conn, err := st.PG.Sessions.ConnectTo(ctx, host.Upstream{Host: addr.Host, Port: addr.Port, Security: security})
 	if err == nil {
 		defer pgxutil.Close(conn)

@@ -164,6 +164,12 @@ type Upstream struct {
 // Address returns host:port.
 func (u Upstream) Address() string { return net.JoinHostPort(u.Host, fmt.Sprint(u.Port)) }
 
+// BindsChannel reports whether logins to another node require SCRAM with channel binding. Without certificates, that
+// is what proves the server's identity, and keeps the password and the session from a host that poses as the server.
+func (c Config) BindsChannel(u Upstream) bool {
+	return c.TLS && u.Security == pgformat.Passwords && u.Host != c.Address && u.Host != c.SocketDir
+}
+
 // PrimaryConninfo returns the primary_conninfo for streaming from the given upstream. Unless cascading is intended
 // (u.Relay), the connection string requires the upstream to be a primary. Otherwise the standby could stream from a
 // former primary whose WAL has diverged on a timeline with the same number, which the replication protocol would not
@@ -181,6 +187,9 @@ func (c Config) PrimaryConninfo(u Upstream) string {
 	}
 	if !c.UsesCertificates(u.Security) || u.Security.AllowsPasswords() {
 		ci["passfile"] = u.PassFile
+	}
+	if c.BindsChannel(u) {
+		ci["channel_binding"] = "require"
 	}
 	if u.Relay { // The slot's name contains the epoch, which excludes standbys of other epochs.
 		ci["target_session_attrs"] = "standby"

@@ -263,6 +263,9 @@ func (s *Sessions) ConnConfigAs(
 	if certificates {
 		ci = s.Host.TLSFilePaths().ClientConninfo(keyPair)
 	}
+	if s.Host.BindsChannel(server) {
+		ci["channel_binding"] = "require"
+	}
 	ci["host"] = server.Host
 	ci["port"] = strconv.Itoa(server.Port)
 	ci["dbname"] = MaintenanceDB

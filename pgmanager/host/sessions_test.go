@@ -692,3 +692,16 @@ func TestRefusalDuringShutdownIsNoFileError(t *testing.T) {
 		t.Error("the refusal counts as a file that PostgreSQL cannot access")
 	}
 }
+
+// TestPasswordLoginsBindTheChannel checks the logins to other nodes of a cluster with postgresql_tls=off.
+func TestPasswordLoginsBindTheChannel(t *testing.T) {
+	s := pgtest.NewNode(t)
+	other := host.Upstream{Host: "db2", Port: 5432, Security: pgformat.Passwords}
+	s.Host.TLS = false
+	require.NotContains(t, s.Host.PrimaryConninfo(other), "channel_binding", "with the operator's ssl parameters")
+	s.Host.TLS = true
+	require.Regexp(t, "channel_binding='?require", s.Host.PrimaryConninfo(other))
+	cfg, err := host.ConnConfig(s.Sessions, other)
+	require.NoError(t, err)
+	require.Equal(t, "require", cfg.ChannelBinding)
+}

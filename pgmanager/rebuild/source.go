@@ -91,6 +91,9 @@ var ErrOtherSystem = errors.New("the source server has a different system identi
 // TLS options as the walreceiver, with keyPair as the client certificate.
 func connectionEnv(c host.Config, up host.Upstream, keyPair pgformat.KeyPair) []string {
 	env := []string{"PGCONNECT_TIMEOUT=5"}
+	if c.BindsChannel(up) {
+		env = append(env, "PGCHANNELBINDING=require")
+	}
 	if !c.UsesCertificates(up.Security) {
 		return append(env, "PGSSLMODE=prefer")
 	}

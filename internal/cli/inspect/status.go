@@ -149,8 +149,8 @@ func renderStatus(w tty.Stream, cluster view.Cluster, s *fsm.State) {
 	fmt.Fprintln(w)
 	render.ControlPlane(w, cluster)
 	w.PlainItem("Cluster: ", cluster.FormatTitle()+", lease "+view.Span(s.Cluster.Settings.TTL))
-	if s.Cluster.Settings.PostgresTLS == fsm.LinksOff {
-		w.PlainItem("Note: ", "postgresql_tls is off, so the servers do not verify each other; set it to both, then on")
+	if s.Cluster.Settings.PostgresTLS == fsm.LinksOff && s.Cluster.Settings.Citus {
+		w.PlainItem("Note: ", "postgresql_tls is off, so Citus may not verify other servers; set it to both, then on")
 	}
 }
 

@@ -92,7 +92,7 @@ func TestStatusPrintsArchiveStateOnce(t *testing.T) {
 func TestStatusNotesMissingTLS(t *testing.T) {
 	for _, links := range []fsm.LinkSecurity{fsm.LinksOff, fsm.LinksOn} {
 		st := viewtest.Status(viewtest.Coord1)
-		st.State.Cluster.Settings.PostgresTLS = links
+		st.State.Cluster.Settings.PostgresTLS, st.State.Cluster.Settings.Citus = links, true
 		var out strings.Builder
 		renderStatus(tty.Of(&out), view.NewCluster(st), st.State)
 		if strings.Contains(out.String(), "postgresql_tls is off") != (links == fsm.LinksOff) {
