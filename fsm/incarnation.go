@@ -164,8 +164,8 @@ func (s *State) CheckRejoin(name string, entered uint64, known []string) error {
 	switch {
 	case entered > s.Cluster.Incarnation:
 		return message.Errorf("%s has taken part in a site failover or a recovery that would stop this cluster;"+
-			"\nHINT: to keep this cluster, leave the host stopped, run 'matriarch remove %[1]s' in it, and erase "+
-			"the host before it joins: see 'matriarch runbook site-lost'", name)
+			"\nHINT: to keep this cluster, leave the host stopped, and erase it before it joins; run 'matriarch "+
+			"remove %[1]s' only if that node is not responding there: see 'matriarch runbook site-lost'", name)
 	case entered == 0 || entered >= s.Cluster.Sites.Failover.Incarnation || len(known) == 0:
 	case !slices.ContainsFunc(s.Servers(), isKnownAtActiveSite):
 		return message.Errorf("%s belongs to a cluster that has removed the nodes of site %s, as for a drill, and "+

@@ -284,13 +284,14 @@ func putNode(e transition, n Node) Result {
 		return res
 	}
 	if clashes := e.listClashes(n); len(clashes) > 0 {
-		return refuse("%s:\nHINT: choose another name (--name) or address, or remove that node first",
+		return refuse("%s:\nHINT: choose another name (--name) or address; remove that node only if it is lost",
 			strings.Join(clashes, "; "))
 	}
 	n.OriginalName = ""
 	if old, ok := e.Nodes[n.ID]; ok {
 		if old.Group != n.Group {
-			return refuse("node %s belongs to group %d:\nHINT: remove it before it joins group %d",
+			return refuse("node %s belongs to group %d:"+
+				"\nHINT: move this host's state directory and configuration file away, and join group %d as a new node",
 				old.Name, old.Group, n.Group)
 		}
 		n.Joined, n.Report = old.Joined, old.Report

@@ -30,6 +30,7 @@ type Copier struct {
 	PG           *pgmanager.Instance // must use pgformat.ManagerRole as its superuser, which every cluster has
 	Socket       string              // the Unix socket that PG's restore_command connects to
 	From         fsm.Source
+	LockedRoles  []string // the roles that lose the backup's password, because the new cluster has another
 	Printf       func(format string, args ...any)
 	ShowProgress func(progress.Stats) // reports the progress of the step that Printf announced last
 
@@ -182,7 +183,7 @@ func (c *Copier) buildCopy(ctx context.Context, g *groupArchive, targetTime time
 	if err != nil {
 		return result, err
 	}
-	result.group = g.id
+	result.group, result.lockedRoles = g.id, c.LockedRoles
 	target := "the end of the archive"
 	if p.RestorePoint != "" {
 		p.TargetTime, _ = fsm.ParsePointTime(p.RestorePoint)

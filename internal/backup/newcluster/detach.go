@@ -20,7 +20,8 @@ type CopyResult struct {
 	Topology  citus.Topology // nil if no database has Citus
 	Notes     []string       // what was changed, for the operator
 
-	group fsm.GroupID
+	group       fsm.GroupID
+	lockedRoles []string // see Copier.LockedRoles
 }
 
 func (x *CopyResult) addNote(what string, names []string) {
@@ -92,6 +93,10 @@ func (x *CopyResult) detach(ctx context.Context, c *pgx.Conn) error {
 	}
 	if db != host.MaintenanceDB {
 		return nil
+	}
+	_, err = c.Exec(ctx, "UPDATE pg_authid SET rolpassword = NULL WHERE rolname = ANY ($1::text[])", x.lockedRoles)
+	if err != nil {
+		return fmt.Errorf("could not remove the backup's passwords: %w", err)
 	}
 	return x.readServerFacts(ctx, c)
 }

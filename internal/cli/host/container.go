@@ -92,6 +92,7 @@ func (e enroller) Bootstrap(
 		if err != nil {
 			return err
 		}
+		opts.fromBackup.lockedRoles = d.ListWithPasswords()
 		opts.fromBackup.check = func(c newcluster.CopyResult) error { return checkCopyFits(c, cfg, d.MainDatabase) }
 	}
 	if err := checkBootstrap(ctx, e.f.ConfigFile, opts); err != nil {
@@ -112,12 +113,15 @@ func checkCopyFits(c newcluster.CopyResult, cfg config.Config, database string) 
 	return nil
 }
 
-func (e enroller) Join(ctx context.Context, cfg config.Config, invitation discovery.Invitation) error {
+func (e enroller) Join(
+	ctx context.Context, cfg config.Config, invitation discovery.Invitation, roles declaration.Roles,
+) error {
 	token, err := pki.ParseToken(invitation.Token)
 	if err != nil {
 		return err
 	}
 	opts := joinOptions{hostOptions: hostOptions{cfg: cfg}, addr: token.Server, token: token, nodeID: invitation.NodeID}
 	opts.fromBackup = invitation.MustRestore
+	opts.lockedRoles = roles.ListWithPasswords()
 	return join(ctx, e.f, opts, nil)
 }

@@ -28,7 +28,6 @@ import (
 	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/transport"
-	"matriarch/transport/pki"
 )
 
 func fromBackupFlags() []cli.Flag {
@@ -59,6 +58,8 @@ type fromBackupOptions struct {
 	from      fsm.Source
 	to        newcluster.Target
 	timelines map[fsm.GroupID]fsm.Timeline
+	// lockedRoles has the value for newcluster.Copier.LockedRoles.
+	lockedRoles []string
 	// check, if not nil, can refuse the restored copy before it is installed.
 	check func(newcluster.CopyResult) error
 }
@@ -117,6 +118,7 @@ func restoreCoordinator(
 		return data, err
 	}
 	defer copier.PG.Close()
+	copier.LockedRoles = opts.lockedRoles
 	made, err := copier.CopyCoordinator(ctx, opts.to, opts.timelines)
 	if err == nil && opts.check != nil {
 		err = opts.check(made)
@@ -154,9 +156,9 @@ func checkCanRunCitus(isEnabled bool, tools pghost.Tools) error {
 // restoreWorker restores a worker group of another cluster from its backups, as the data of that group's first node in
 // the new cluster. Recovery stops at the same restore point as the coordinator's recovery did.
 func restoreWorker(
-	ctx context.Context, f *cmdutil.Factory, cfg config.Config, addr string, token pki.Token,
+	ctx context.Context, f *cmdutil.Factory, cfg config.Config, opts joinOptions,
 ) (data initialData, err error) {
-	b, err := transport.Origin(ctx, transport.TCP{Source: transport.SourceOf(cfg.Listen)}, addr, token)
+	b, err := transport.Origin(ctx, transport.TCP{Source: transport.SourceOf(cfg.Listen)}, opts.addr, opts.token)
 	if err == nil {
 		err = json.Unmarshal(b, &data.origin)
 	}
@@ -178,6 +180,7 @@ func restoreWorker(
 		return data, err
 	}
 	defer copier.PG.Close()
+	copier.LockedRoles = opts.lockedRoles
 	made, err := copier.CopyWorker(ctx, g)
 	if err != nil {
 		return data, fmt.Errorf("could not restore %s: %w", copier.From.NameOf(g), err)

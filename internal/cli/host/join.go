@@ -92,6 +92,7 @@ type joinOptions struct {
 	nodeID                fsm.NodeID // the ID of a member that has lost its state directory; normally empty
 	hasName               bool       // --name was given.
 	fromBackup, rebalance bool
+	lockedRoles           []string // see newcluster.Copier.LockedRoles
 }
 
 func readJoinFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (opts joinOptions, err error) {
@@ -314,7 +315,7 @@ func prepareInitialData(
 		if err != nil || systemID != "" && statedir.Dir(cfg.StateDir).Exists() {
 			return initialData{}, err
 		}
-		return restoreWorker(ctx, f, *cfg, opts.addr, opts.token)
+		return restoreWorker(ctx, f, *cfg, opts)
 	}
 	return inspectAdoptedData(ctx, f, cfg, opts.hostOptions, true)
 }
@@ -356,18 +357,24 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 			showsGroups := old.Citus.Enabled || cfg.Node.Group != old.Node.Group
 			return "", message.Errorf("this host is already node %s and cannot become %s:"+
 				"\nDETAIL: nothing was changed;"+
-				"\nHINT: remove it with 'matriarch remove %s' first, then join with an empty state directory",
-				describeNode(old.Node, showsGroups),
-				strings.TrimSuffix(describeNode(cfg.Node, showsGroups), ","), old.Node.Name)
+				"\nHINT: %s", describeNode(old.Node, showsGroups),
+				strings.TrimSuffix(describeNode(cfg.Node, showsGroups), ","), suggestNewJoin(f, old))
 		}
 		if cfg.Node.Site != "" && fsm.SiteNamed(cfg.Node.Site) != fsm.SiteNamed(old.Node.Site) {
-			return "", message.Errorf("this host is already a node of site %s:"+
-				"\nHINT: remove it with 'matriarch remove %s' first, then join with an empty state directory",
-				fsm.SiteNamed(old.Node.Site), old.Node.Name)
+			return "", message.Errorf("this host is already a node of site %s:\nHINT: %s",
+				fsm.SiteNamed(old.Node.Site), suggestNewJoin(f, old))
 		}
 		*cfg = old
 	}
 	return string(id.NodeID), nil
+}
+
+// suggestNewJoin says how a host with the files of a node joins as another node. The host may be a copy of a machine
+// that still runs that node.
+func suggestNewJoin(f *cmdutil.Factory, old config.Config) string {
+	return fmt.Sprintf("stop Matriarch on this host, move %s and %s away, and join again; if this host is a copy, "+
+		"%s keeps running elsewhere, so remove that node only if 'matriarch status' then says that it is not "+
+		"responding", old.StateDir, f.ConfigFile, old.Node.Name)
 }
 
 // pendingJoin is the node ID and the key with which this host tries to join. They are saved in a file, so that every

@@ -106,3 +106,11 @@ func TestJoinIsRepeatedOnlyWithoutPrimary(t *testing.T) {
 	})
 	require.Equal(t, 1, strings.Count(notes.String(), "waiting"))
 }
+
+// TestCopyOfHostIsNotToldToRemoveOriginal checks the hint for a host that has the files of a node.
+func TestCopyOfHostIsNotToldToRemoveOriginal(t *testing.T) {
+	old := config.Config{StateDir: "/state", Node: config.Node{Name: "n2"}}
+	hint := suggestNewJoin(&cmdutil.Factory{ConfigFile: "/n2.yml"}, old)
+	require.Contains(t, hint, "move /state and /n2.yml away")
+	require.NotContains(t, hint, "matriarch remove")
+}

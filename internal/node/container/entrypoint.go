@@ -33,7 +33,7 @@ import (
 // Enroller makes an empty state directory a member, as the commands bootstrap and join do.
 type Enroller interface {
 	Bootstrap(ctx context.Context, cfg config.Config, settings fsm.Settings, d declaration.Declaration) error
-	Join(ctx context.Context, cfg config.Config, invitation discovery.Invitation) error
+	Join(ctx context.Context, cfg config.Config, invitation discovery.Invitation, roles declaration.Roles) error
 }
 
 const (

@@ -88,7 +88,7 @@ func (e *entryPoint) joinThrough(
 	if err != nil {
 		return err
 	}
-	if err := enroller.Join(ctx, cfg, invitation); err != nil {
+	if err := enroller.Join(ctx, cfg, invitation, e.env.roles()); err != nil {
 		if invitation.MustRestore {
 			return declaration.FailedError{Err: err}
 		}
@@ -186,7 +186,7 @@ func findFormerNodeID(status view.Status, r discovery.InvitationRequest) (fsm.No
 	}
 	if node.Group != r.Group || hostOf(node.Peer) != r.Host {
 		return "", &discovery.RefusedError{Reason: fmt.Sprintf("node %s is already a member, with the host name %s "+
-			"and MATRIARCH_GROUP=%d: use these values or another name, or first run 'matriarch remove %[1]s'",
+			"and MATRIARCH_GROUP=%d: use these values or another name; remove that node only if it is lost",
 			node.Name, hostOf(node.Peer), node.Group)}
 	}
 	silence, isKnown := status.SinceKeepalive[node.ID]

@@ -185,8 +185,8 @@ func CheckNoSecrets(dir statedir.Dir) error {
 	if err == nil {
 		return message.Errorf("node.arbiter: this host has the cluster's secrets (%s), which an arbiter must not "+
 			"have:"+
-			"\nHINT: remove node.arbiter from the configuration, or 'matriarch remove' the node, empty %s and join "+
-			"with --arbiter", dir.CAKeyFile(), dir)
+			"\nHINT: remove node.arbiter from the configuration, or move that file and %s away, and join as a "+
+			"new node with --arbiter", dir.CAKeyFile(), dir)
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("could not check that this arbiter has none of the cluster's secrets: %w", err)
 	}

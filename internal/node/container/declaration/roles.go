@@ -32,6 +32,11 @@ func (r Roles) resolve(ctx context.Context, c *pgx.Conn) (Roles, error) {
 	return r, err
 }
 
+// ListWithPasswords returns the roles that get their passwords from the container's files.
+func (r Roles) ListWithPasswords() []string {
+	return slices.DeleteFunc([]string{r.AppUser, r.MigrationUser}, func(name string) bool { return name == "" })
+}
+
 // owner returns the role that may create objects.
 func (r Roles) owner() string { return cmp.Or(r.MigrationUser, r.AppUser) }
 
