@@ -6,47 +6,23 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
-	"sync"
-
-	"matriarch/internal/util/redact"
 )
 
-// errorTailLines is the number of lines at the end of a failed program's standard error that the returned error
-// includes.
-const errorTailLines = 12
-
-// infoLine matches the lines of standard error that report no problem.
-var infoLine = regexp.MustCompile(`^(INFO|DETAIL): `)
-
-var redactor = sync.OnceValue(func() *redact.Redactor { return redact.New(nil) })
-
 // runProgram runs a program once, and returns its standard output and its exit code. The code is 0 if the program could
-// not be started. An error includes the last lines of standard error, with secrets redacted.
+// not be started.
 func runProgram(
 	ctx context.Context, run Runner, argv, env []string, progress func(line string),
 ) (out []byte, code int, err error) {
-	var errorLines []string
 	out, err = run.RunProgram(ctx, argv, env, func(line string) {
-		line = strings.TrimSpace(line)
-		if line == "" {
-			return
-		}
-		if !infoLine.MatchString(line) {
-			errorLines = append(errorLines, line)
-			errorLines = errorLines[max(0, len(errorLines)-errorTailLines):]
-		}
-		if progress != nil {
+		if line := strings.TrimSpace(line); line != "" && progress != nil {
 			progress(line)
 		}
 	})
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		text := strings.NewReplacer(":\n", ": ", "\n", "; ").Replace(strings.Join(errorLines, "\n"))
-		// Viewers can read the error in the status and the history.
-		return out, exit.ExitCode(), fmt.Errorf("%w: %s", err, redactor().Clean(text))
+		code = exit.ExitCode()
 	}
-	return out, 0, err
+	return out, code, err
 }
 
 // readFile reads a file with the permissions of PostgreSQL's account.

@@ -19,32 +19,20 @@ func (text failingRunner) RunProgram(_ context.Context, _, _ []string, onLine fu
 	return nil, &exec.ExitError{}
 }
 
-func TestErrorOfProgramHasNoPassword(t *testing.T) {
-	run := failingRunner("https://key:s3cr3t@bucket denied, VAULT_TOKEN=s3cr3t")
-	_, _, err := runProgram(t.Context(), run, []string{"script"}, nil, nil)
-	require.Error(t, err)
-	require.NotContains(t, err.Error(), "s3cr3t")
-	require.ErrorContains(t, err, "bucket denied")
-}
-
-func TestErrorOfPgBackRestHasOnlyTheCause(t *testing.T) {
-	tool := pgBackRest{run: failingRunner(`ERROR: [103]: unable to find a valid repository:
-       repo1: [FileOpenError] unable to load info file '/r/archive.info' or '/r/archive.info.copy':
-       FileOpenError: unable to open file '/r/archive.info' for read: [13] Permission denied
-       FileOpenError: unable to open file '/r/archive.info.copy' for read: [13] Permission denied
-       WARN: option 'repo1-retention-full' is not set for 'repo1-retention-full-type=count'
-       HINT: has a stanza-create been performed?
-       HINT: use --no-archive-check to disable archive checks during backup`)}
-	_, _, err := tool.call(t.Context(), nil, "archive-push")
-	require.Error(t, err)
-	_, text, _ := strings.Cut(err.Error(), "[103]: ")
-	require.Equal(t, "unable to find a valid repository: repo1: FileOpenError: unable to open file '/r/archive.info' "+
-		"for read: [13] Permission denied", text)
+func TestErrorsOmitOutput(t *testing.T) {
+	_, _, failure := runProgram(t.Context(), failingRunner("s3cr3t"), []string{"script"}, nil, nil)
+	talkative := checkedTool{Tool: script{run: fixedOutputRunner("s3cr3t")}}
+	_, listErr := talkative.List(t.Context())
+	_, tablespaceErr := talkative.Tablespaces(t.Context(), "label")
+	for _, err := range []error{failure, listErr, tablespaceErr} {
+		require.Error(t, err)
+		require.NotContains(t, err.Error(), "s3cr3t")
+	}
 }
 
 func TestUnreadableStanzaIsNotCalledMissing(t *testing.T) {
 	const info = `[{"name":"s","repo":[{"key":1,"status":{"code":99,"message":"Permission denied\nHINT: create it"}}]}]`
 	repos, err := pgBackRest{run: fixedOutputRunner(info)}.Repositories(t.Context())
 	require.NoError(t, err)
-	require.EqualError(t, repos[0].Err, "stanza s: Permission denied")
+	require.EqualError(t, repos[0].Err, "could not read stanza s (see 'pgbackrest --stanza=s info')")
 }

@@ -60,8 +60,7 @@ func (s checkedTool) Tablespaces(ctx context.Context, label string) (map[string]
 	for oid, dir := range spaces {
 		_, invalid := strconv.ParseUint(oid, 10, 32)
 		if invalid != nil || !filepath.IsAbs(dir) || strings.ContainsFunc(dir, unicode.IsControl) {
-			return nil, fmt.Errorf("backup %s has the invalid tablespace %.300q: expected an OID and an absolute path",
-				label, oid+"="+dir)
+			return nil, fmt.Errorf("backup %s has an invalid tablespace: expected an OID and an absolute path", label)
 		}
 	}
 	return spaces, err

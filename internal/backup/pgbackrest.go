@@ -215,7 +215,7 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 	if p.Password != "" && slices.Contains(args, "backup") { // No other command logs in.
 		env = []string{"PGPASSWORD=" + p.Password}
 	}
-	out, code, err = runProgram(ctx, trimmingRunner{p.run},
+	out, code, err = runProgram(ctx, p.run,
 		append([]string{
 			"pgbackrest", "--stanza=" + p.Name, "--log-level-console=off", "--log-level-stderr=" + level,
 		}, args...),
@@ -226,21 +226,6 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 			"Fedora: dnf install pgbackrest)", err)
 	}
 	return out, code, withHint(err, code)
-}
-
-// errorPadding matches what surrounds the cause in an error of pgBackRest. Its hints are about options that Matriarch
-// sets, and Matriarch expires the backups itself. pgBackRest also reports an unreadable info file three times: in a
-// summary, for the file, and for the file's copy.
-var errorPadding = regexp.MustCompile(`(?m)^ *(HINT: .*|WARN: option 'repo\d+-retention-.*|\w+Error: .*\.copy'.*)|` +
-	`\[\w+\] unable to load info file .*:$`)
-
-func trimError(text string) string { return errorPadding.ReplaceAllString(text, "") }
-
-// trimmingRunner applies trimError to each line of standard error.
-type trimmingRunner struct{ Runner }
-
-func (r trimmingRunner) RunProgram(ctx context.Context, argv, env []string, onLine func(string)) ([]byte, error) {
-	return r.Runner.RunProgram(ctx, argv, env, func(line string) { onLine(trimError(line)) })
 }
 
 // withHint appends advice for the operator to an error of pgBackRest, if there is advice for the exit code.

@@ -54,6 +54,9 @@ const statusOK, statusNoBackup = 0, 2
 // statusNoStanza is the status code of a repository that has no directory for the stanza.
 const statusNoStanza = 1
 
+// statusOther is the status code of a repository that pgBackRest could not read. Its message is the error.
+const statusOther = 99
+
 // runInfo runs "pgbackrest info" and parses its output. It succeeds even if no repository has the stanza.
 func (p pgBackRest) runInfo(ctx context.Context, options ...string) (i stanzaInfo, err error) {
 	out, _, err := p.call(ctx, nil, append(options, "--output=json", "info")...)
@@ -88,8 +91,10 @@ func (i stanzaInfo) repositories() (all []Repository) {
 		found := Repository{ID: r.Key}
 		if r.Status.Code == statusNoStanza {
 			found.Err = fmt.Errorf("stanza %s was not found: %w", i.Name, ErrNoStanza)
+		} else if r.Status.Code == statusOther { // Only this status has a free text, which viewers must not read.
+			found.Err = fmt.Errorf("could not read stanza %s (see 'pgbackrest --stanza=%[1]s info')", i.Name)
 		} else if i.archivePath(r.Key) == "" || r.Status.Code != statusOK && r.Status.Code != statusNoBackup {
-			found.Err = fmt.Errorf("stanza %s: %s", i.Name, shortenMessage(trimError(r.Status.Message)))
+			found.Err = fmt.Errorf("stanza %s: %s", i.Name, shortenMessage(r.Status.Message))
 		}
 		all = append(all, found)
 	}

@@ -32,8 +32,8 @@ import (
 //	restore LABEL DIR    write a backup to the directory DIR, which is missing or empty
 //
 // The program exits with 0 on success, with one of the exit codes below for the case that the code describes, and with
-// any other code after a failure. Its standard error becomes the error message, and for create also the progress
-// report. MATRIARCH_* environment variables describe the server.
+// any other code after a failure. The end of its standard error is then logged. During create, standard error
+// may report the progress as pg_basebackup does. MATRIARCH_* environment variables describe the server.
 type script struct {
 	Server
 	run  Runner
@@ -122,14 +122,14 @@ func (s script) List(ctx context.Context) ([]Backup, error) {
 		return nil, wrapError("list the backups", err)
 	}
 	var all []Backup
-	for _, line := range splitLines(out) {
+	for i, line := range splitLines(out) {
 		var l listedBackup
 		err := json.Unmarshal([]byte(line), &l)
 		start, err1 := fsm.ParseLSN(l.Start)
 		stop, err2 := fsm.ParseLSN(l.Stop)
 		if err := cmp.Or(err, err1, err2); err != nil || l.Label == "" || start == 0 || stop < start {
-			return nil, fmt.Errorf("could not list the backups: invalid output of %s: %w: %.300s", s.path,
-				cmp.Or(err, errors.New("expected a label, a start LSN and a stop LSN")), line)
+			return nil, fmt.Errorf("could not list the backups: invalid output of '%s list' in line %d: expected "+
+				"JSON with a label, a start LSN and a stop LSN", s.path, i+1)
 		}
 		all = append(all, Backup{
 			Label: l.Label, Full: l.Full, Began: l.Began, Ended: l.Ended, Start: start, Stop: stop,

@@ -181,8 +181,10 @@ func testKilledPush(s *site) {
 
 // pushWithRetries retries a push, as PostgreSQL would, while pgBackRest's repository host is busy with another file.
 func (s *site) pushWithRetries(name, path string) error {
+	const codeLockAcquire = 50
 	for ctx := s.ctx(); ; {
-		if err := s.Push(ctx, name, path); err == nil || !strings.Contains(err.Error(), "unable to acquire lock") {
+		err := s.Push(ctx, name, path)
+		if exit, hasExited := errors.AsType[*exec.ExitError](err); !hasExited || exit.ExitCode() != codeLockAcquire {
 			return err
 		}
 	}

@@ -34,7 +34,7 @@ func testDamagedPage(s *site) {
 	created := s.Create(s.ctx(), true, nil)
 	after, err := s.List(s.ctx())
 	s.must(err)
-	if errors.Is(created, ErrChecksums) && strings.Contains(created.Error(), file) && len(after) == len(before) {
+	if errors.Is(created, ErrChecksums) && len(after) == len(before) {
 		return
 	}
 	namesFile := func(b Backup) bool { return strings.Contains(b.Failed, file) }

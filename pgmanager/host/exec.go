@@ -181,6 +181,13 @@ func (w *TailWriter) extendLine(p []byte) {
 	w.partial = append(w.partial, p[:min(len(p), maxLineBytes-len(w.partial))]...)
 }
 
+// endLine passes a last line without a line end to the callback.
+func (w *TailWriter) endLine() {
+	if len(w.partial) > 0 {
+		_, _ = w.Write([]byte{'\n'}) // Write never fails.
+	}
+}
+
 // String returns the kept lines, joined by semicolons.
 func (w *TailWriter) String() string {
 	lines := w.lines
@@ -199,10 +206,13 @@ const (
 	maxPrograms = 64
 )
 
+// outputIsLogged takes the place of a hook's or a third-party program's output in an error.
+const outputIsLogged = "see 'matriarch logs' for its output"
+
 // RunProgram runs a third-party program, such as a backup tool, as PostgreSQL's OS account and in the environment of an
 // archive_command. It returns the standard output, and passes each line of standard error to onLine. PostgreSQL's
 // programs come first in PATH. An error wraps *exec.ExitError, or exec.ErrNotFound or fs.ErrNotExist if the program is
-// not installed.
+// not installed. The last lines of standard error are then logged. They are not in the error, which viewers can read.
 //
 // RunProgram returns soon after ctx ends. A process that is blocked on a hung file system cannot be killed, so it is
 // abandoned and exits when the file system responds.
@@ -239,8 +249,9 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 		if errors.Is(err, exec.ErrWaitDelay) { // A child still holds the output, as a persistent ssh connection does.
 			err = nil
 		}
-		if len(lines.partial) > 0 {
-			_, _ = lines.Write([]byte{'\n'})
+		lines.endLine()
+		if output := lines.String(); err != nil && output != "" && h.outputLogRate.Allow(output) {
+			h.Log.Info("output of a failed program", "program", name, "error", err, "output", output)
 		}
 		// The count drops before the result is sent. Otherwise, the next program could be refused at the limit.
 		h.runningPrograms.Add(-1)
@@ -261,7 +272,11 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 				"\nHINT: check what blocks it, for example a network file system", name, context.Cause(ctx))
 		}
 	}
-	if err := cmp.Or(context.Cause(ctx), r.err); err != nil {
+	err := cmp.Or(context.Cause(ctx), r.err)
+	if _, hasExited := errors.AsType[*exec.ExitError](err); hasExited && lines.String() != "" {
+		return nil, fmt.Errorf("%s: %w (%s)", name, err, outputIsLogged)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
 	return r.out, nil
@@ -281,8 +296,8 @@ const (
 )
 
 // RunHook runs an operator's hook command as PostgreSQL's OS account, in a new process session. The environment has
-// only PATH, HOME, USER, LANG and the entries of env. The output is logged line by line, and an error quotes the last
-// lines. When ctx ends, the command and its children are killed.
+// only PATH, HOME, USER, LANG and the entries of env. The output is logged line by line. An error omits it, because
+// viewers can read errors. When ctx ends, the command and its children are killed.
 func (h *Host) RunHook(ctx context.Context, name string, argv, env []string) error {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
@@ -310,6 +325,7 @@ func (h *Host) RunHook(ctx context.Context, name string, argv, env []string) err
 	defer runtime.UnlockOSThread()
 	began := time.Now()
 	err := cmd.Run()
+	out.endLine()
 	what := fmt.Sprintf("hook %s (%s)", name, filepath.Base(argv[0]))
 	switch {
 	case bounded.Err() != nil:
@@ -320,7 +336,7 @@ func (h *Host) RunHook(ctx context.Context, name string, argv, env []string) err
 	case ctx.Err() != nil:
 		return fmt.Errorf("%s: %w", what, context.Cause(ctx))
 	case err != nil:
-		return fmt.Errorf("%s: %w: %s", what, err, out)
+		return fmt.Errorf("%s: %w (%s)", what, err, outputIsLogged)
 	}
 	h.Log.Info("hook succeeded", "hook", name, "took", time.Since(began).String())
 	return nil

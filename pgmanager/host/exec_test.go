@@ -231,7 +231,7 @@ func TestRunHook(t *testing.T) {
 		`test -z "$SECRET_OF_THE_AGENT" && test $(id -u) != 0`
 	s.Must(s.Host.RunHook(s.Ctx(), "h", script("good", checks), []string{"MATRIARCH_EPOCH=1.2"}))
 	err := s.Host.RunHook(s.Ctx(), "h", script("bad", "echo the reason >&2; exit 3"), nil)
-	require.ErrorContains(t, err, "exit status 3: the reason", "failing hook")
+	require.ErrorContains(t, err, "exit status 3", "failing hook")
 	err = s.Host.RunHook(s.Ctx(), "h", []string{"/nowhere"}, nil)
 	require.Error(t, err, "a missing program was run")
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
@@ -252,4 +252,20 @@ func TestProgramsRunInOwnSession(t *testing.T) {
 	require.NoError(t, err, "process and session are %q", out)
 	require.Len(t, ids, 2, "process and session are %q", out)
 	require.Equal(t, ids[1], ids[0], "process and session are %q", out)
+}
+
+// TestOutputOfFailureIsOnlyLogged checks that errors, which viewers can read, do not quote a program's output.
+func TestOutputOfFailureIsOnlyLogged(t *testing.T) {
+	n := pgtest.NewNode(t)
+	var log bytes.Buffer
+	n.Host.Log = slog.New(slog.NewTextHandler(&log, nil))
+	argv := []string{"/bin/sh", "-c", "printf s3cr3t >&2; exit 3"}
+	hookErr := n.Host.RunHook(n.Ctx(), "h", argv, nil)
+	_, firstErr := n.Host.RunProgram(n.Ctx(), argv, nil, func(string) {})
+	_, repeatedErr := n.Host.RunProgram(n.Ctx(), argv, nil, func(string) {})
+	for _, err := range []error{hookErr, firstErr, repeatedErr} {
+		require.ErrorContains(t, err, "exit status 3 (see 'matriarch logs'")
+		require.NotContains(t, err.Error(), "s3cr3t")
+	}
+	require.Equal(t, 2, strings.Count(log.String(), "s3cr3t"), log.String())
 }

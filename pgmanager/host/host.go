@@ -6,6 +6,7 @@ import (
 	"os"
 	"sync/atomic"
 
+	"matriarch/internal/util/limit"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 )
@@ -22,6 +23,7 @@ type Host struct {
 	installed       atomic.Pointer[installedProgram]
 	externalConfig  atomic.Pointer[string] // see AdoptionRecord.ConfigFile
 	runningPrograms atomic.Int32           // the programs that RunProgram has started and that have not ended
+	outputLogRate   limit.LogRate          // limits how often RunProgram logs the same output
 	cachedControl   atomic.Pointer[controlCache]
 	tlsVersion      atomic.Uint64 // see TLSVersion
 }

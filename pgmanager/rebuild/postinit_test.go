@@ -26,7 +26,7 @@ func TestInitOptions(t *testing.T) {
 		_, err := n.Initializer.InitDBWith(n.Ctx(), rebuild.InitSpec{InitOptions: o})
 		return err
 	}
-	pgtest.Contains(t, initialize("echo broken; exit 3"), "post_init", "broken")
+	pgtest.Contains(t, initialize("exit 3"), "post_init", "exit status 3")
 	n.Must(initialize("true"))
 	n.Must(initialize("false"))
 	n.Start()

@@ -47,10 +47,10 @@ func TestInitOptionsReachEveryGroup(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	writeScript("echo out-of-order; exit 1")
+	writeScript("exit 17")
 	first := c.Bootstrap("c1", "--initdb", "locale-provider=icu", "--initdb", "icu-locale=de", "--post-init", script)
 	c.Eventually("status shows the failure", func() error {
-		if out := first.CLI("status").Out; !strings.Contains(out, "out-of-order") {
+		if out := first.CLI("status").Out; !strings.Contains(out, "exit status 17") {
 			return errors.New(out)
 		}
 		return nil

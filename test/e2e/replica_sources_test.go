@@ -176,10 +176,10 @@ func TestCloneFallsBackToMember(t *testing.T) {
 	lost, err := cluster.Query[string](p, "postgres", "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
 	require.NoError(t, err)
 	for _, tc := range []struct{ subcommand, command, want string }{
-		{"restore", "echo damaged >&2; exit 1", "damaged"},
+		{"restore", "echo damaged >&2; exit 11", "exit status 11"},
 		{"get", "[ $2 != " + lost + " ] || exit 44", "the archived WAL ends at"},
-		{"get", "echo unreachable >&2; exit 1", "unreachable"},
-		{"restore", "echo 'echo disk full >&2; exit 1' >$BACKUP_DIR/push", "disk full"},
+		{"get", "echo unreachable >&2; exit 12", "exit status 12"},
+		{"restore", "echo 'echo disk full >&2; exit 13' >$BACKUP_DIR/push", "exit status 13"},
 	} {
 		undo := repo.setHook(tc.subcommand, tc.command)
 		out := runAndCapture(c, p, "reinit", s.Name, "--from-backup", "--wait", "--yes")

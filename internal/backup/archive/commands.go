@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
-	"strings"
 
 	"matriarch/internal/backup"
-	"matriarch/internal/util/redact"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -53,18 +51,9 @@ func (c Commands) Get(ctx context.Context, name, path string) error {
 }
 
 func (c Commands) runShell(ctx context.Context, action, command string) error {
-	var lastLine string
 	argv := []string{"/bin/sh", "-c", "cd " + pgformat.QuoteForShell(c.DataDir) + " && " + command}
-	_, err := c.Runner.RunProgram(ctx, argv, nil, func(line string) {
-		line = strings.TrimSpace(line)
-		if line != "" {
-			lastLine = ": " + line
-		}
-	})
-	if err != nil {
-		// Every user can read this error in the status, and a program may repeat a password from its command line.
-		secrets := append(redact.Fragments(c.Archive), redact.Fragments(c.Restore)...)
-		return fmt.Errorf("%s: %w%s", action, err, redact.New(secrets).Clean(lastLine))
+	if _, err := c.Runner.RunProgram(ctx, argv, nil, func(string) {}); err != nil {
+		return fmt.Errorf("%s: %w", action, err)
 	}
 	return nil
 }

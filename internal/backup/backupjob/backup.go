@@ -131,12 +131,11 @@ func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 	}
 	g := j.runner.Env.GroupState()
 	g.Backups.Catalog = before
+	j.runner.reportStep("backing up")
 	copied := j.runner.newProgressMeter("backing up")
 	err = tool.Create(ctx, j.run.Full || !decide.CanAddIncremental(g, repo), func(line string) {
 		if done, total, ok := rebuild.ParseProgress(line); ok {
-			copied(done, total)
-		} else {
-			j.runner.reportStep(line)
+			copied(done, total) // Viewers can read the progress, so it omits the tool's other lines.
 		}
 	})
 	if err != nil {
