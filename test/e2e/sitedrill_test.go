@@ -48,7 +48,8 @@ func (l *siteLab) rebuild(via *cluster.Node, site string) {
 func (l *siteLab) writeAtStandbySite() (backupName string) {
 	b1 := l.Named("b1")
 	l.waitOutput(b1, "would promote", "site", "status")
-	l.failOver("b")
+	l.waitOutput(l.nodes["b"][0], "would run the hooks of b1, b2", "site", "failover", "--yes")
+	l.failOver("b", "--run-hooks")
 	l.Eventually("site b has archived a write", func() error {
 		st, err := b1.Status()
 		if err != nil || st.State.Groups[0].Archived.LSN == 0 {

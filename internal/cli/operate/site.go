@@ -53,6 +53,7 @@ func siteCommand(f *cmdutil.Factory) *cli.Command {
 				"Example: matriarch site failover --dry-run",
 			Flags: []cli.Flag{
 				cmdutil.BoolFlag("accept-inconsistency", "with Citus, proceed even without a common restore point"),
+				cmdutil.BoolFlag("run-hooks", "confirm that this is no drill, if this site's nodes have hooks"),
 				cmdutil.BoolFlag("abort", "withdraw an interrupted site failover that has not taken effect"),
 				waitFlag(),
 			},
@@ -175,6 +176,15 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 	candidates := siteops.ListFailoverCandidates(st.State, plan)
 	for _, n := range candidates {
 		warnOfCollation(f, st.State, n.ID)
+	}
+	if !c.Bool("run-hooks") {
+		err := siteops.CheckNoHooks(c.Context, f.Ops, st.State, candidates)
+		if err != nil && !f.DryRun {
+			return err
+		}
+		if err != nil { // A dry run still shows the loss.
+			f.Warn(err.Error())
+		}
 	}
 	question := describeSiteFailover(res, f.Now()) + siteops.DescribeFailoverHooks(c.Context, f.Ops, candidates)
 	cutLink := fmt.Sprintf("If site %s is only cut off, it stops as soon as it reaches this site again, and its "+

@@ -10,6 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/ops"
 	"matriarch/internal/site"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -38,18 +39,44 @@ func DescribeSwitchoverHooks(ctx context.Context, r *ops.Runner, st view.Status,
 
 // DescribeFailoverHooks returns lines that name the hooks which a site failover runs on its candidates.
 func DescribeFailoverHooks(ctx context.Context, r *ops.Runner, candidates []fsm.Node) string {
-	text := describeHooks(ctx, r, "promotion", candidates, promotionHooks)
-	if text == "" {
-		return ""
+	return describeHooks(ctx, r, "promotion", candidates, promotionHooks)
+}
+
+// CheckNoHooks returns a refusal if a node of the standby site has a hook that could move production's clients during a
+// drill, or if a candidate does not answer. Every node counts, because any of them may be promoted later.
+func CheckNoHooks(ctx context.Context, r *ops.Runner, s *fsm.State, candidates []fsm.Node) error {
+	nodes := slices.DeleteFunc(s.StandbyNodes(), fsm.Node.IsArbiter)
+	answers := listHooks(ctx, r, nodes)
+	var names []string
+	for _, n := range nodes {
+		keys, hasAnswered := answers[n.ID]
+		isCandidate := slices.ContainsFunc(candidates, func(c fsm.Node) bool { return c.ID == n.ID })
+		// The fence_command never runs for the other site.
+		hasHooks := slices.ContainsFunc(keys, func(key string) bool { return key != "hooks.fence_command" })
+		if hasHooks || isCandidate && !hasAnswered {
+			names = append(names, n.Name)
+		}
 	}
-	return text + "In a drill, first remove the hooks from this site's nodes, because they could act on production.\n"
+	if len(names) == 0 {
+		return nil
+	}
+	slices.Sort(names)
+	return ops.Refusef("a site failover would run the hooks of %s, which could move production's clients:"+
+		"\nHINT: if the active site is lost, add --run-hooks; for a drill, first remove the hooks from these nodes",
+		message.ListAll(names))
+}
+
+// listHooks returns the keys of the hooks of each node that answers.
+func listHooks(ctx context.Context, r *ops.Runner, nodes []fsm.Node) map[fsm.NodeID][]string {
+	answers, _ := site.AskAll(nodes, func(n fsm.Node) ([]string, error) {
+		return site.ListHooks.Send(ctx, r.Client, n, rpc.None{})
+	})
+	return answers
 }
 
 // describeHooks asks the nodes which of the given hooks they have. Nodes with the same answer share a line.
 func describeHooks(ctx context.Context, r *ops.Runner, occasion string, nodes []fsm.Node, keys []string) (text string) {
-	answers, _ := site.AskAll(nodes, func(n fsm.Node) ([]string, error) {
-		return site.ListHooks.Send(ctx, r.Client, n, rpc.None{})
-	})
+	answers := listHooks(ctx, r, nodes)
 	namesByHooks := map[string][]string{}
 	for _, n := range nodes {
 		configured, hasAnswered := answers[n.ID]
