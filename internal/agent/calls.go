@@ -34,11 +34,12 @@ var SummarizeWAL = rpc.Declare(rpc.Call[rpc.None, decide.WALSummary]{
 	Name: "summarize_wal", Timeout: 3 * time.Second, Purpose: "describe the node's WAL", Allowed: rpc.DatabaseNode,
 })
 
-// CollectWALSummaries asks the members of a group where their WAL ends, for decide.CheckMaintenanceEnd. It asks the
-// next primary last, because that server may still be writing. A member that does not answer is left out of the result
-// and passed to onError, which may be called concurrently.
+// CollectWALSummaries asks the members of a group where their WAL ends. It asks the next primary last, because that
+// server may still be writing. A member that does not answer is left out of the result and passed to onError, which may
+// be called concurrently.
 func CollectWALSummaries(
-	ctx context.Context, sender rpc.Sender, s *fsm.State, end fsm.MaintenanceSet, onError func(fsm.Node, error),
+	ctx context.Context, sender rpc.Sender, s *fsm.State, group fsm.GroupID, next fsm.NodeID,
+	onError func(fsm.Node, error),
 ) map[fsm.NodeID]decide.WALSummary {
 	var mu sync.Mutex
 	summaries := map[fsm.NodeID]decide.WALSummary{}
@@ -52,9 +53,8 @@ func CollectWALSummaries(
 		defer mu.Unlock()
 		summaries[member.ID] = summary
 	}
-	next := end.NextPrimary(s.Groups[end.Group])
 	var others sync.WaitGroup
-	for _, member := range s.Members(end.Group) {
+	for _, member := range s.Members(group) {
 		if member.ID != next {
 			others.Go(func() { ask(member) })
 		}

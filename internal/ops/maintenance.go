@@ -251,7 +251,8 @@ func (p *MaintenancePlan) CheckDataLoss(ctx context.Context, caller fsm.NodeID) 
 	if n, ok := p.state.Nodes[caller]; !ok || n.IsArbiter() {
 		return false, nil
 	}
-	summaries := agent.CollectWALSummaries(ctx, p.r.Client, p.state, p.MaintenanceSet, func(fsm.Node, error) {})
+	next := p.NextPrimary(p.state.Groups[p.Group])
+	summaries := agent.CollectWALSummaries(ctx, p.r.Client, p.state, p.Group, next, func(fsm.Node, error) {})
 	if _, ok := summaries[p.Holder.ID]; !ok {
 		return false, nil
 	}

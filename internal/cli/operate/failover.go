@@ -23,7 +23,7 @@ func failoverCommand(f *cmdutil.Factory) *cli.Command {
 			"every acknowledged commit. Clients see a short outage. In the mode off, the standby may be missing " +
 			"commits, and maximum_lag does not apply to --candidate.\n" +
 			"--trust is for use after 'matriarch recover', " +
-			"when the synchronous standbys are unknown: the candidate's data is kept, even if other nodes have " +
+			"when the synchronous standbys are unknown: the candidate's data is kept, unless a running node has " +
 			"more.\n--accept-data-loss promotes a candidate that is missing acknowledged commits, when the nodes " +
 			"that have them are lost. The prompt estimates how many bytes are lost.\nExample:\n   matriarch failover " +
 			"--candidate db2\nWith Citus:\n   matriarch failover --group 1 --candidate work1-2",

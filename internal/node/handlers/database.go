@@ -124,7 +124,7 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 // checkAgainstServers returns an error if the running servers show that an operator's command must not be submitted.
 func (n *DatabaseNode) checkAgainstServers(ctx context.Context, c fsm.Command) error {
 	for _, check := range []func(context.Context, fsm.Command) error{
-		n.Citus.CheckPoolPort, n.Citus.CheckNewDatabases, n.checkLogicalSlot, n.Shards.CheckCommand,
+		n.Citus.CheckPoolPort, n.Citus.CheckNewDatabases, n.checkLogicalSlot, n.Shards.CheckCommand, n.checkTrust,
 	} {
 		for _, part := range fsm.Parts(c) {
 			if err := check(ctx, part); err != nil {

@@ -21,7 +21,8 @@ func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSe
 	if g.Maintenance == nil {
 		return fsm.Result{Reason: s.Label(end.Group).String() + " is not in maintenance mode"}, nil
 	}
-	summaries := agent.CollectWALSummaries(ctx, n.Env.Router, s, end, func(member fsm.Node, err error) {
+	next := end.NextPrimary(g)
+	summaries := agent.CollectWALSummaries(ctx, n.Env.Router, s, g.ID, next, func(member fsm.Node, err error) {
 		n.Env.Log.Warn("could not get a member's WAL position, which is needed to check that ending maintenance "+
 			"mode loses no commits", "member", member.Name, "error", err)
 	})

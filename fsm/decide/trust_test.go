@@ -1,0 +1,38 @@
+package decide
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"matriarch/fsm"
+)
+
+func TestCheckTrust(t *testing.T) {
+	s, g := fsm.NewState(), fsm.Group{SystemID: "1"}
+	for _, name := range []string{"a", "b", "c"} {
+		s.Nodes[fsm.NodeID(name)] = fsm.Node{ID: fsm.NodeID(name), Name: name, Postgres: name + ":5432"}
+	}
+	at := func(epoch uint64, end fsm.LSN) WALSummary {
+		return WALSummary{SystemID: "1", Lineage: fsm.Epoch{Inc: 1, N: epoch}, End: end}
+	}
+	type answers = map[fsm.NodeID]WALSummary
+	for name, tc := range map[string]struct {
+		summaries answers
+		want      string
+	}{
+		"the only survivor":     {answers{"a": at(1, 10)}, ""},
+		"equal":                 {answers{"a": at(1, 10), "b": at(1, 10)}, ""},
+		"an abandoned timeline": {answers{"a": at(2, 10), "b": at(1, 20)}, ""},
+		"another database":      {answers{"a": at(0, 10), "b": {SystemID: "2", Lineage: fsm.Epoch{Inc: 9}}}, ""},
+		"behind":                {answers{"a": at(1, 10), "b": at(1, 20), "c": at(1, 30)}, "c has more WAL"},
+		"an older timeline":     {answers{"a": at(1, 20), "b": at(2, 10)}, "b has more WAL"},
+		"a silent candidate":    {answers{"b": at(1, 10)}, "could not compare the WAL of a"},
+	} {
+		if err := CheckTrust(s, g, "a", tc.summaries); tc.want == "" {
+			require.NoError(t, err, name)
+		} else {
+			require.ErrorContains(t, err, tc.want, name)
+		}
+	}
+}
