@@ -204,6 +204,12 @@ func everyCommand() []Command {
 		SiteMoveEnd{Site: "b", By: UserAuthor("me")},
 		SiteResume{By: UserAuthor("me")},
 		SiteHold{End: WALPosition{Timeline: 2, Epoch: ep(1), LSN: 1 << 24}},
+		HostNeedsObserved{Epoch: ep(1), Host: HostNeeds{
+			Needs: []HostNeed{
+				{Kind: NeedLocale, Name: "en_US", Version: "2.36", Database: 5, Collation: 6, Users: "app"},
+			},
+			PrimaryFaults: Conditions{HostNeedMissing.With("app", NeedLibrary, "vector")},
+		}},
 	}
 }
 

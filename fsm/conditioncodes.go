@@ -96,6 +96,11 @@ var (
 		return fmt.Sprintf("indexes on text columns may be corrupt on this host: the collation in %s has version "+
 			"%s, but this host provides version %s", databases, oldVersion, newVersion)
 	})
+	HostNeedMissing = coded.Declare3(conditionCode("host_need_missing", "bad-setting"), func(
+		users arg[coded.Database], kind arg[NeedKind], name arg[string],
+	) string {
+		return fmt.Sprintf("%s %s is not installed on this host, but is needed in %s", kind, name, users)
+	})
 	LogCollectorDisabled = coded.Declare3(conditionCode("log_collector_disabled", "bad-setting"), func(
 		file arg[coded.File], account arg[string], err arg[error],
 	) string {
@@ -559,6 +564,7 @@ var (
 // jobPhrases holds the name of each background job, as the subject of a sentence.
 var jobPhrases = map[Job]string{
 	JobAccess:         "checking and repairing Matriarch's database roles",
+	JobHostCheck:      "checking whether the host can serve the data",
 	JobSubscriptions:  "making subscriptions wait for a standby",
 	JobArchiveBacklog: "measuring the unarchived WAL",
 	JobArchiveCheck:   "checking the WAL archive",
@@ -649,6 +655,8 @@ func (c Condition) Advise(node string) string {
 			"default_transaction_read_only"), reload)
 	case c.Is(ReadOnlyByParameter):
 		return adviseOnParameter(arg[bool](c.Args[0]))
+	case c.Is(HostNeedMissing):
+		return "install it on " + node + ", or drop what needs it"
 	case c.Is(DataDirPermissions):
 		return "on " + node + ", correct the owner or the mode of the data directory"
 	}

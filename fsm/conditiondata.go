@@ -40,6 +40,12 @@ func (c Condition) OverriddenParameter() string {
 // FailureMessage returns the error of the conditions ActionFailed and ServerExited, and "" for other conditions.
 func (c Condition) FailureMessage() string { return c.subjectOf(ActionFailed, ServerExited) }
 
+// IsSameHostFault reports whether two conditions CollationMismatch or HostNeedMissing describe the same fault of a
+// host. The databases that it affects do not count, because that list can be truncated.
+func (c Condition) IsSameHostFault(other Condition) bool {
+	return c.Code == other.Code && slices.Equal(c.Args[1:], other.Args[1:])
+}
+
 // AboutSlot returns the conditions that concern a replication slot.
 func (cs Conditions) AboutSlot(name string) Conditions {
 	return slices.DeleteFunc(slices.Clone(cs), func(c Condition) bool { return c.Slot() != name })

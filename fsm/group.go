@@ -83,6 +83,8 @@ type Group struct {
 	// OtherSlots are the logical slots of the primary that are not permanent, and the lost ones among them.
 	OtherSlots []Slot `json:"other_slots,omitempty"`
 
+	Host HostNeeds `json:"host,omitzero" since:"4"`
+
 	Maintenance *Maintenance `json:"maintenance,omitempty"` // Maintenance is nil while Matriarch manages the servers.
 	Archived    Archived     `json:"archived,omitzero"`
 	Backups     GroupBackups `json:"backups,omitzero"`

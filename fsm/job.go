@@ -12,6 +12,7 @@ const (
 	JobArchiveStatus  Job = "archive_status"  // marks the WAL files that the primary has archived
 	JobCertificates   Job = "certificates"    // renews and loads certificates
 	JobForecast       Job = "forecast"        // measures the age of transaction IDs and the limits of slots
+	JobHostCheck      Job = "host_check"      // checks whether the host can serve the data
 	JobProxy          Job = "proxy"           // finds a usable server for each port of the proxy
 	JobRaftSnapshot   Job = "raft_snapshot"   // writes Raft snapshots
 	JobRaftWatermark  Job = "raft_watermark"  // records the applied Raft index
@@ -22,6 +23,6 @@ const (
 
 // Jobs lists all jobs.
 var Jobs = []Job{
-	JobAccess, JobArchiveBacklog, JobArchiveCheck, JobArchiveStatus, JobCertificates, JobForecast, JobProxy,
-	JobRaftSnapshot, JobRaftWatermark, JobSlots, JobSpool, JobSubscriptions,
+	JobAccess, JobArchiveBacklog, JobArchiveCheck, JobArchiveStatus, JobCertificates, JobForecast, JobHostCheck,
+	JobProxy, JobRaftSnapshot, JobRaftWatermark, JobSlots, JobSpool, JobSubscriptions,
 }

@@ -320,6 +320,7 @@ func makeUpgradeFinal(e transition) Result {
 		}
 		g.Former.AwaitsClone = e.Cluster.ActiveProtocol >= 2
 		g.SystemID = part.Target.SystemID
+		g.Host.Needs = nil // The conversion gives the collations other OIDs.
 		g.LastHolder = part.Node
 		g.Epoch = Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
 		g.Grants = []Grant{{Epoch: g.Epoch, Holder: part.Node, Timeline: 1}}

@@ -123,6 +123,9 @@ type JoinResponse struct {
 	Warnings    []string          `json:"warnings,omitempty"`  // for the operator who runs the join
 	Libraries   string            `json:"libraries,omitempty"` // the group's shared_preload_libraries
 
+	// HostNeeds lists what the group's catalogs need from a host, as a []fsm.HostNeed.
+	HostNeeds json.RawMessage `json:"host_needs,omitempty"`
+
 	// Primary is the host.Upstream of an adopted standby. It is set only if the standby has that primary's history.
 	Primary json.RawMessage `json:"primary,omitempty"`
 

@@ -3,7 +3,6 @@ package decide
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"matriarch/fsm"
@@ -84,24 +83,6 @@ func findPromotionObstacle(s *fsm.State, n fsm.Node) fsm.Reason {
 // MissesSlotCopies reports whether a standby is missing a usable copy of a permanent logical slot. Promoting the
 // standby now would lose that slot.
 func MissesSlotCopies(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.SlotCopiesMissing) }
-
-// CollationObstacle says why a member's promotion could damage indexes. The result is zero if the member's host has the
-// collation versions that the databases have recorded, or those of the group's last primary.
-func CollationObstacle(s *fsm.State, n fsm.Node) fsm.Reason {
-	primary := s.Nodes[s.Groups[n.Group].LastHolder]
-	for _, c := range n.Report.Conditions {
-		// The first argument, the list of databases, is truncated in the state, but not in an election's answer.
-		hasSameVersions := func(p fsm.Condition) bool {
-			return p.Code == c.Code && slices.Equal(p.Args[1:], c.Args[1:])
-		}
-		if c.Is(fsm.CollationMismatch) && n.ID != primary.ID &&
-			!slices.ContainsFunc(primary.Report.Conditions, hasSameVersions) {
-			return becausef("%s has another collation version, so its writes can corrupt indexes on text columns "+
-				"(see 'matriarch runbook collation')", n.Name)
-		}
-	}
-	return fsm.Reason{}
-}
 
 // countSyncCandidates counts the members that could be synchronous standbys of the candidate right after a switchover:
 // the other streaming standbys and the current primary.

@@ -24,6 +24,8 @@ type (
 	// RecruitAll requests from every member the end of its WAL and the promise to follow no older epoch. Reason is set
 	// only when an election begins.
 	RecruitAll struct{ Reason fsm.Reason }
+	// CopyWAL has the member To fetch the WAL that only From has, and answer again.
+	CopyWAL struct{ From, To Recruit }
 	// GrantLease grants the lease to the election's winner To, with its first synchronous standby set.
 	GrantLease struct {
 		To      Recruit
@@ -54,6 +56,7 @@ func (RevokeLease) clusterAction()    {}
 func (ReleaseLease) clusterAction()   {}
 func (ProbeHolder) clusterAction()    {}
 func (RecruitAll) clusterAction()     {}
+func (CopyWAL) clusterAction()        {}
 func (GrantLease) clusterAction()     {}
 func (DropOperation) clusterAction()  {}
 func (BeginOperation) clusterAction() {}

@@ -18,6 +18,8 @@ type GroupView struct {
 	Refusals       map[fsm.NodeID]string // Refusals say why other members have not joined the election yet.
 	RecruitingFor  time.Duration         // RecruitingFor is the age of the current election, or 0.
 	QuorumFor      time.Duration         // QuorumFor is how long the election has had a quorum, or 0.
+	// CopyFailures say why the last copy of WAL to a member has failed in the current election.
+	CopyFailures map[fsm.NodeID]string
 	// LeadingFor is how long this node has been the Raft leader. The nodes that SinceKeepalive omits have been silent
 	// for at least this long.
 	LeadingFor time.Duration

@@ -9,19 +9,21 @@ import (
 
 // This file contains the rankings of members for promotion and for synchronous replication.
 
-// mayWin reports whether a member's configuration lets it win an election. The tag nofailover does not exclude the last
-// primary, because electing it again is no failover, and it may be the only member with every acknowledged commit.
+// mayWin reports whether a member's configuration and host let it win an election. The tag nofailover does not exclude
+// the last primary, because electing it again is no failover, and it may be the only member with every acknowledged
+// commit.
 func (f GroupFacts) mayWin(n fsm.Node) bool {
 	wasPrimary := n.ID == f.Group.LastHolder || n.ID == f.Group.LastPromotion().Holder
-	return f.Group.MayHoldLease(n.ID) && !f.State.IsPassive(n) && (wasPrimary || !f.State.EffectiveTags(n).NoFailover)
+	return f.Group.MayHoldLease(n.ID) && !f.State.IsPassive(n) && !f.needsHostConsent(n) &&
+		(wasPrimary || !f.State.EffectiveTags(n).NoFailover)
 }
 
 // rankCandidates returns the members whose WAL counts in an election and that may win it, the preferred one first.
 func (f GroupFacts) rankCandidates() []Recruit {
 	candidates := slices.DeleteFunc(slices.Clone(f.QuorumRecruits), func(r Recruit) bool {
-		n, isMember := f.State.Nodes[r.Node]
-		return !isMember || !f.mayWin(n) || r.PromotionObstacle.Code != "" || isOnOldTimeline(f.State, f.Group, r) ||
-			f.lagsBehindRefusal(r)
+		_, isMember := f.State.Nodes[r.Node]
+		return !isMember || !f.mayWin(f.nodeOf(r)) || r.PromotionObstacle.Code != "" ||
+			isOnOldTimeline(f.State, f.Group, r) || f.lagsBehindRefusal(r)
 	})
 	slices.SortFunc(candidates, f.compareCandidates)
 	return candidates
@@ -55,27 +57,29 @@ func (f GroupFacts) compareCandidates(a, b Recruit) int {
 	)
 }
 
-// nodeOf returns the member that has given an answer, with the answer's collation mismatch added to its report.
+// nodeOf returns the member that has given an answer, with the answer's host fault added to its report.
 func (f GroupFacts) nodeOf(r Recruit) fsm.Node {
 	n := f.State.Nodes[r.Node]
 	n.Report.Conditions = slices.Clip(n.Report.Conditions) // Other readers share the state's array.
-	n.Report.Conditions.Add(r.CollationMismatch)
+	n.Report.Conditions.Add(r.HostFault)
 	return n
 }
 
 // listMerits returns which of the qualities of a good primary a member has, the most important first. The argument r is
 // the member's answer in the election, or zero in a switchover.
 func (v GroupView) listMerits(n fsm.Node, r Recruit) []bool {
+	host := fitnessOf(v.State, n)
 	return []bool{
 		!refusedPromotion(n),
 		r.Fault == "",
 		n.ID != unpromotedHolder(v.Group),
 		!n.Report.IsReadOnlyLocally(),
 		!v.State.EffectiveTags(n).NoFailover,
-		n.Report.Delay == "",
 		!v.failedSoonAfterElection(n.ID),
-		CollationObstacle(v.State, n).IsZero(),
-		!hasOtherCollation(n),
+		host < hostMissorts,
+		host < hostIncomplete,
+		n.Report.Delay == "",
+		host == hostFit,
 		!MissesSlotCopies(n),
 		!r.ReplayBlocked && r.Backlog <= maxPreferredBacklog,
 		!v.wasRecentlyUnhealthy(n.ID),
@@ -85,10 +89,6 @@ func (v GroupView) listMerits(n fsm.Node, r Recruit) []bool {
 
 // refusedPromotion reports whether a member's watchdog, hook or replay has recently prevented its promotion.
 func refusedPromotion(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.CannotPromote) }
-
-// hasOtherCollation reports whether a member's host has another collation version than a database has recorded. As
-// primary, the member could damage the indexes of the whole group.
-func hasOtherCollation(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.CollationMismatch) }
 
 // wasRecentlyUnhealthy reports whether a member's fault began or ended within unhealthy_cooldown, or whether the
 // member has just been cut off as primary.
@@ -107,7 +107,7 @@ func (v GroupView) failedSoonAfterElection(id fsm.NodeID) bool {
 func (f GroupFacts) isLastResort(r Recruit) bool {
 	n := f.nodeOf(r)
 	return r.Fault != "" || refusedPromotion(n) || f.State.EffectiveTags(n).NoFailover ||
-		!CollationObstacle(f.State, n).IsZero() || r.Node == f.Group.LastHolder && f.wasRecentlyUnhealthy(r.Node)
+		!HostObstacle(f.State, n).IsZero() || r.Node == f.Group.LastHolder && f.wasRecentlyUnhealthy(r.Node)
 }
 
 // isReturningPrimary reports whether a candidate is the last primary, for whose restart the election has waited. After

@@ -3,10 +3,7 @@ package decide
 import (
 	"testing"
 
-	"github.com/stretchr/testify/require"
-
 	"matriarch/fsm"
-	"matriarch/fsm/coded"
 )
 
 func rank(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
@@ -70,51 +67,4 @@ func TestMemberThatCannotRestartIsLastAmongEquals(t *testing.T) {
 			t.Errorf("with b at %s: %+v, want %s first", lsn, got, want)
 		}
 	}
-}
-
-// withOtherCollation makes members report that their hosts have another collation version.
-func withOtherCollation(ids ...fsm.NodeID) func(*GroupView) {
-	return func(v *GroupView) {
-		for _, id := range ids {
-			n := v.State.Nodes[id]
-			n.Report.Conditions.Add(fsm.CollationMismatch.With("app", coded.AsFormer("2.36"), "2.41"))
-			v.State.Nodes[id] = n
-		}
-	}
-}
-
-func TestStaleCollationOfAllHostsHidesNoUpgradedHost(t *testing.T) {
-	v := election(held, withOtherCollation("a", "b", "c"))
-	upgraded := v.State.Nodes["b"]
-	upgraded.Report.Conditions = fsm.Conditions{fsm.CollationMismatch.With("app", coded.AsFormer("2.36"), "2.42")}
-	v.State.Nodes["b"] = upgraded
-	require.NotEqual(t, v.listMerits(v.State.Nodes["c"], Recruit{}), v.listMerits(upgraded, Recruit{}))
-}
-
-func TestCollationObstacleComparesWithThePrimary(t *testing.T) {
-	v := GroupView{State: newState()}
-	withOtherCollation("b")(&v)
-	require.NotZero(t, CollationObstacle(v.State, v.State.Nodes["b"]))
-	require.Zero(t, CollationObstacle(v.State, v.State.Nodes["c"]))
-	withOtherCollation("a")(&v)
-	require.Zero(t, CollationObstacle(v.State, v.State.Nodes["b"]), "a switchover changes nothing")
-	require.Zero(t, CollationObstacle(v.State, v.State.Nodes["c"]), "a switchover returns to the recorded version")
-
-	n := v.State.Nodes["c"]
-	n.Report.Conditions.Add(fsm.CollationMismatch.With("app, shop", coded.AsFormer("2.36"), "2.41"))
-	require.Zero(t, CollationObstacle(v.State, n), "only the versions count")
-}
-
-func TestAnswerRevealsUnreportedCollation(t *testing.T) {
-	upgraded := rec("b", 300)
-	upgraded.CollationMismatch = fsm.CollationMismatch.With("app", coded.AsFormer("2.36"), "2.41")
-	f := groupFacts(election(recruits(upgraded, rec("c", 300))))
-	require.Equal(t, fsm.NodeID("c"), f.chooseWinner().Node)
-	require.True(t, f.isLastResort(upgraded))
-
-	f = groupFacts(election(recruits(upgraded, rec("c", 200))))
-	require.Equal(t, fsm.NodeID("b"), f.chooseWinner().Node, "only b has every commit")
-
-	upgraded.Node = f.Group.LastHolder
-	require.False(t, f.isLastResort(upgraded), "a restarted primary keeps its role")
 }

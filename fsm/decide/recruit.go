@@ -29,9 +29,8 @@ type Recruit struct {
 	Extent            fsm.WALExtent     `json:"extent,omitzero"`
 
 	StoppedAsPrimary bool `json:"stopped_as_primary,omitempty"` // See Local.StoppedAsPrimary.
-	// CollationMismatch is the member's condition of that name. A member that has just started answers before its
-	// report has reached the cluster state.
-	CollationMismatch fsm.Condition `json:"collation_mismatch,omitzero"`
+	// HostFault is the member's WorstHostFault, which may be newer than its report. Its key is that of release 0.3.0.
+	HostFault fsm.Condition `json:"collation_mismatch,omitzero"`
 	// ReadLeaseLeft is for how long the former primary may still rely on a read lease from this member.
 	ReadLeaseLeft time.Duration `json:"read_lease_left,omitempty"`
 }
@@ -103,6 +102,8 @@ func (f GroupFacts) listRefusals() fsm.Reason {
 			case r.Node != n.ID:
 			case r.HasLostWAL(f.State, f.Group):
 				why = r.describeLoss(f.State, f.Group)
+			case f.needsHostConsent(f.nodeOf(r)):
+				why = becausef("it has another collation version")
 			case r.PromotionObstacle.Code == "" && isOnOldTimeline(f.State, f.Group, r):
 				why = fsm.ReasonOldTimeline.With(r.Timeline)
 			default:

@@ -199,6 +199,7 @@ var electionRules = []ClusterRule{
 		},
 		Class: ClassNoQuorum,
 	},
+	abortUnfitCandidateRule,
 	{
 		ID: "C320", Name: "waiting briefly for more members to answer",
 		When: func(f GroupFacts) bool {
@@ -213,8 +214,8 @@ var electionRules = []ClusterRule{
 	},
 	{
 		ID: "C322", Name: "waiting for a better candidate",
-		Why: "a member that is unhealthy, is tagged nofailover or has another collation version is elected only if " +
-			"no other can be",
+		Why: "a member that is unhealthy, is tagged nofailover or has a host that cannot serve the data is elected " +
+			"only if no other can be",
 		When: func(f GroupFacts) bool {
 			c := f.chooseWinner()
 			return c != nil && f.isLastResort(*c) && c.Node != f.opCandidate() && len(f.Pending) > 0 &&
@@ -227,6 +228,7 @@ var electionRules = []ClusterRule{
 		},
 		Class: ClassElectionDelayed,
 	},
+	copyWALRule,
 	{
 		ID: "C326", Name: "waiting for the crashed primary to restart",
 		Why:  "with on_crash set to stay, the same node remains primary unless it crashes repeatedly",
@@ -282,6 +284,7 @@ var electionRules = []ClusterRule{
 		},
 		Class: ClassElectionDelayed,
 	},
+	awaitHostConsentRule,
 	{
 		ID: "C340", Name: "no member can become primary",
 		When: func(f GroupFacts) bool { return f.chooseWinner() == nil },

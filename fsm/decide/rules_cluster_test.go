@@ -478,7 +478,11 @@ var clusterExamples = []struct {
 	},
 	{
 		"hung, and the standbys have another collation version",
-		"C136", election(held, walHangs, withOtherCollation("b", "c")), "Revoke",
+		"C138", election(held, walHangs, withOtherCollation("b", "c")), "",
+	},
+	{
+		"hung, and the standbys lack a library",
+		"C136", election(held, walHangs, withoutLibrary("b", "c")), "Revoke",
 	},
 	{
 		"disk full, and a switchover was already tried",
@@ -548,24 +552,73 @@ var clusterExamples = []struct {
 		"GrantLease{To:c",
 	},
 	{
-		"so far only a member with another collation version has every commit",
-		"C322",
-		election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("b"),
-			func(v *GroupView) { v.QuorumFor = time.Second }),
-		"RecruitAll",
+		"only a member with another collation version has every commit",
+		"C324", election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("b")), "CopyWAL{From:{Node:b",
 	},
 	{
-		"only a member with another collation version has every commit",
+		"the copy from a member with another collation version has failed",
+		"C324", election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("b"), copyFailed("c")), "CopyWAL",
+	},
+	{
+		"an asynchronous group copies from a member with another collation version",
+		"C324",
+		election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("b"), asynchronous,
+			recruitingFor(time.Hour)),
+		"CopyWAL",
+	},
+	{
+		"so far only a member without a library has every commit",
+		"C322", election(recruits(rec("b", 300), rec("c", 200)), withoutLibrary("b")), "RecruitAll",
+	},
+	{
+		"only a member without a library has every commit",
+		"C324", election(recruits(rec("b", 300), rec("c", 200)), withoutLibrary("b"), afterGrace), "CopyWAL",
+	},
+	{
+		"the copy from a member without a library has failed",
+		"C400", election(recruits(rec("b", 300), rec("c", 200)), withoutLibrary("b"), afterGrace, copyFailed("c")),
+		"GrantLease{To:b",
+	},
+	{
+		"all standbys lack a library",
+		"C400", election(recruits(rec("b", 300), rec("c", 200)), withoutLibrary("b", "c"), afterGrace),
+		"GrantLease{To:b",
+	},
+	{
+		"all standbys have another collation version",
+		"C338", election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("b", "c")), "RecruitAll",
+	},
+	{
+		"an operator accepts another collation version",
 		"C400",
-		election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("b"),
-			func(v *GroupView) { v.QuorumFor = HealthyGrace }),
+		election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("b"), manualFailover("b", false)),
+		"GrantLease{To:b",
+	},
+	{
+		"the crashed primary had the standbys' collation version",
+		"C400", election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("b", "c"), primaryServedMissorted),
+		"GrantLease{To:b",
+	},
+	{
+		"the primary returns with another collation version",
+		"C324", election(recruits(rec("a", 300), rec("b", 200), rec("c", 200)), withOtherCollation("a")),
+		"CopyWAL{From:{Node:a",
+	},
+	{
+		"the candidate of a switchover turns out to lack a library",
+		"C315", election(switchover(fsm.Promote, Work{}), withoutLibrary("b")), "DropOperation",
+	},
+	{
+		"a forced switchover accepts another collation version",
+		"C400",
+		election(switchover(fsm.Promote, Work{}), withOtherCollation("b"),
+			func(v *GroupView) { v.Group.Op.Force = true }),
 		"GrantLease{To:b",
 	},
 	{
 		"all members have another collation version",
 		"C400",
-		election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("a", "b", "c"),
-			func(v *GroupView) { v.QuorumFor = time.Second }),
+		election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("a", "b", "c"), afterGrace),
 		"GrantLease{To:b",
 	},
 	{

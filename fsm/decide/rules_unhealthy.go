@@ -150,7 +150,7 @@ func (f GroupFacts) listSuccessors() (successors []fsm.Node, whyNot fsm.Reason) 
 		isHealthy := f.isAlive(n.ID) && n.Report.Role == fsm.RoleStandby && !n.Report.IsUnhealthy()
 		needsWatchdog := refusedPromotion(n) && n.Report.Conditions.Has(fsm.WatchdogFailed)
 		isElectable := isHealthy && f.mayWin(n) && !needsWatchdog
-		why := SwitchoverObstacle(f.State, f.Group, n, f.SinceKeepalive).Or(CollationObstacle(f.State, n))
+		why := SwitchoverObstacle(f.State, f.Group, n, f.SinceKeepalive).Or(HostObstacle(f.State, n))
 		switch {
 		case n.ID == f.Group.Lease.Holder:
 		case why.IsZero(), isElectable && !StillAcceptsWrites(f.holderFault()):

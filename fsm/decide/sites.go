@@ -171,7 +171,7 @@ func chooseSiteCandidates(
 			}
 			return cmp.Or(cmp.Compare(y.Timeline, x.Timeline), cmp.Compare(y.End, x.End),
 				compareBool(a.Report.Delay == "", b.Report.Delay == ""),
-				compareBool(CollationObstacle(s, a).IsZero(), CollationObstacle(s, b).IsZero()),
+				compareBool(HostObstacle(s, a).IsZero(), HostObstacle(s, b).IsZero()),
 				compareFailoverPreference(s, g, a, b))
 		}).ID
 	}

@@ -349,7 +349,7 @@ func (p fakePostgres) PromiseEpoch(ctx context.Context, _ Topology, e fsm.Epoch)
 func (p fakePostgres) FindWALEnd(ctx context.Context) (WALEnd, error) {
 	p.mu.Lock()
 	end := WALEnd{Timeline: p.obs.PG.Timeline, LSN: p.obs.PG.LSN, ReplayBlocker: p.obs.PG.ReplayObstacle}
-	end.CollationMismatch = p.obs.Conditions.Find(fsm.CollationMismatch)
+	end.HostFault = p.obs.Conditions.Find(fsm.CollationMismatch)
 	p.mu.Unlock()
 	return end, p.call(ctx, "flushed")
 }

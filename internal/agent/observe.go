@@ -59,8 +59,8 @@ type WALEnd struct {
 	Backlog       int64  // the bytes of WAL that are not replayed yet
 	ReplayBlocker string // what blocks replay, for display; empty if nothing does
 
-	// CollationMismatch is from the same observation of the server, which may be the first since its start.
-	CollationMismatch fsm.Condition
+	// HostFault is the result of a new check of the host, which may be the first since the server's start.
+	HostFault fsm.Condition
 }
 
 // observe gathers all facts that the agent needs to choose its next action.

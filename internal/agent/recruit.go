@@ -15,6 +15,14 @@ import (
 // Recruit handles the Raft leader's request to take part in the election of a primary. The node promises to follow no
 // primary of an epoch below e, and reports where its WAL ends.
 func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error) {
+	return a.RecruitAfter(ctx, e, nil)
+}
+
+// RecruitAfter is like Recruit, but passes the answer to extendWAL and then answers anew. No other action of the agent
+// runs in between. The function may be nil.
+func (a *Agent) RecruitAfter(
+	ctx context.Context, e fsm.Epoch, extendWAL func(context.Context, decide.Recruit) error,
+) (decide.Recruit, error) {
 	a.readGrants.beginElection(e)
 	if a.sentinel.status().Primary { // The answer shows that the lease is revoked, even if the Raft log's disk hangs.
 		a.renewer.urgentReport.Notify()
@@ -32,6 +40,11 @@ func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error
 			defer cancel()
 			defer context.AfterFunc(ctx, cancel)()
 			recruit, err = a.recruiter.promise(jobCtx, t, e)
+			if err == nil && extendWAL != nil {
+				if err = extendWAL(jobCtx, recruit); err == nil {
+					recruit, err = a.recruiter.promise(jobCtx, t, e)
+				}
+			}
 			result <- err
 			if err != nil {
 				return errRetry // The leader gets the error, and no backoff is needed.
@@ -173,7 +186,7 @@ func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decid
 	rec.Extent = end.Extent
 	rec.Backlog = end.Backlog
 	rec.ReplayBlocked = end.ReplayBlocker != ""
-	rec.CollationMismatch = end.CollationMismatch
+	rec.HostFault = end.HostFault
 	rec.Lineage = local.LineageOf(end.Timeline)
 	rec.IsOlderCopy, rec.StoppedAsPrimary = local.IsOlderCopy, local.StoppedAsPrimary
 	if last, ok := t.Group.LastGrant(); ok && last.Holder == r.self && last.Timeline == 0 && rec.Lineage == last.Epoch {

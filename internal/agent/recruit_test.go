@@ -46,7 +46,7 @@ func TestAnswerHasCollationMismatchBeforeItIsReported(t *testing.T) {
 		b.update(func() { b.obs.Conditions.Add(mismatch) })
 		r, err := b.agent.Recruit(context.Background(), epochN(2))
 		require.NoError(b.t, err)
-		require.Equal(b.t, mismatch, r.CollationMismatch)
+		require.Equal(b.t, mismatch, r.HostFault)
 	})
 }
 

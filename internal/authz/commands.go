@@ -93,6 +93,7 @@ var commandRules = []rpc.Rule{
 	allowNodes[fsm.MaintenanceOver]("record that maintenance mode has ended"),
 	allowNodes[fsm.SlotCreated]("record that a replication slot exists"),
 	allowNodes[fsm.SlotsObserved]("record the replication slots of a primary"),
+	allowNodes[fsm.HostNeedsObserved]("record what the catalogs of a primary need from a host"),
 	allowNodes[fsm.BackupOver]("record the result of a backup"),
 	allowNodes[fsm.RestoreTestOver]("record the result of a restore test"),
 	allowNodes[fsm.ArchiveChecked]("record the contents of the backup repository"),

@@ -1,6 +1,8 @@
 package leader
 
 import (
+	"time"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/transport/rpc"
@@ -30,4 +32,11 @@ var Recruit = rpc.Declare(rpc.Call[fsm.Epoch, decide.Recruit]{
 // Probe asks a member whether it can reach the given primary.
 var Probe = rpc.Declare(rpc.Call[fsm.NodeID, decide.Probe]{
 	Name: "probe", Purpose: "check whether the primary is reachable", Allowed: rpc.DatabaseNode,
+})
+
+// CopyWAL is like Recruit, but the member first fetches the WAL of another member that has answered. A long copy takes
+// several calls.
+var CopyWAL = rpc.Declare(rpc.Call[decide.Recruit, decide.Recruit]{
+	Name: "copy_wal", Timeout: 50 * time.Second, Purpose: "fetch another member's WAL for an election",
+	Allowed: rpc.DatabaseNode,
 })

@@ -16,21 +16,22 @@ type election struct {
 	readLeaseEnd  time.Time // readLeaseEnd is the end of the last read lease that an answering member has granted.
 	recruits      map[fsm.NodeID]decide.Recruit
 	refusals      map[fsm.NodeID]string
+	copyFailures  map[fsm.NodeID]string
 	inFlight      map[fsm.NodeID]bool
 	retryAt       map[fsm.NodeID]time.Time
 	timeouts      map[fsm.NodeID]time.Duration // longer than recruitTimeout for the members that are slow
 }
 
 // recruitAll asks the group's members to detach from the old primary and to report their WAL positions for the next
-// epoch. It repeats the request after a refusal. It also asks members again that were ineligible or had lost WAL,
-// because an operator may have repaired them.
+// epoch. It repeats the request after a refusal. It also asks members again that were ineligible, had lost WAL or
+// had another collation version, because an operator may have repaired them.
 func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 	e := t.elections[g.ID]
 	if e == nil {
 		e = &election{
 			previousEpoch: g.Epoch, began: time.Now(), recruits: map[fsm.NodeID]decide.Recruit{},
 			refusals: map[fsm.NodeID]string{}, inFlight: map[fsm.NodeID]bool{}, retryAt: map[fsm.NodeID]time.Time{},
-			timeouts: map[fsm.NodeID]time.Duration{},
+			timeouts: map[fsm.NodeID]time.Duration{}, copyFailures: map[fsm.NodeID]string{},
 		}
 		t.elections[g.ID] = e
 	}
@@ -44,7 +45,8 @@ func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 			continue
 		}
 		r, answered := e.recruits[n.ID]
-		isFinal := answered && r.PromotionObstacle.Code == "" && !r.HasLostWAL(s, g)
+		isFinal := answered && r.PromotionObstacle.Code == "" && !r.HasLostWAL(s, g) &&
+			!r.HostFault.Is(fsm.CollationMismatch)
 		if isFinal || e.inFlight[n.ID] || time.Now().Before(e.retryAt[n.ID]) || n.Postgres == "" {
 			continue
 		}
@@ -66,6 +68,30 @@ func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 			})
 		})
 	}
+}
+
+// copyWAL asks a member to fetch the WAL that another member has, unless a request to it is running or has just failed.
+func (t *term) copyWAL(ctx context.Context, s *fsm.State, g fsm.Group, plan decide.CopyWAL) {
+	e, n := t.elections[g.ID], s.Nodes[plan.To.Node]
+	if e.inFlight[n.ID] || e.copyFailures[n.ID] != "" && time.Now().Before(e.retryAt[n.ID]) {
+		return
+	}
+	e.inFlight[n.ID] = true
+	t.wg.Go(func() {
+		recruit, err := t.cfg.CopyWAL(ctx, n, plan.From)
+		t.runInLoop(ctx, func() {
+			t.onRecruitAnswer(g, n, recruit, err)
+			e.retryAt[n.ID] = time.Now().Add(ineligibleRetryDelay)
+			switch {
+			case err != nil:
+				e.copyFailures[n.ID] = err.Error()
+			case recruit.LSN <= plan.To.LSN:
+				e.copyFailures[n.ID] = "the WAL of " + n.Name + " still ends at " + recruit.LSN.String()
+			default:
+				delete(e.copyFailures, n.ID)
+			}
+		})
+	})
 }
 
 // onRecruitAnswer records a member's answer in the election of a primary, unless the election has ended. The argument g

@@ -49,6 +49,8 @@ type Recruiter interface {
 type Config struct {
 	Recruiter Recruiter
 	Citus     *citus.Pool // Citus is nil in a cluster without Citus.
+	// CopyWAL sends the RPC of that name to n.
+	CopyWAL func(ctx context.Context, n fsm.Node, from decide.Recruit) (decide.Recruit, error)
 	// Without a Planner, switchovers and restarts check nothing and pause no clients.
 	Planner Planner
 	// WaitOpen waits until a group's primary accepts clients. If WaitOpen is nil, the leader relies on the replicated
@@ -379,6 +381,7 @@ func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupVie
 		v.ReadLeaseLeft = max(left, time.Until(e.readLeaseEnd))
 	}
 	v.RecruitingFor, v.Refusals = max(time.Since(e.began), 1), e.refusals
+	v.CopyFailures = e.copyFailures
 	for _, n := range s.Members(g.ID) {
 		if r, ok := e.recruits[n.ID]; ok {
 			v.Recruits = append(v.Recruits, r)
@@ -399,6 +402,9 @@ func (t *term) execute(ctx context.Context, s *fsm.State, g fsm.Group, p decide.
 	switch a := p.Action.(type) {
 	case nil:
 	case decide.RecruitAll:
+		t.recruitAll(ctx, s, g)
+	case decide.CopyWAL:
+		t.copyWAL(ctx, s, g, a)
 		t.recruitAll(ctx, s, g)
 	case decide.ProbeHolder:
 		t.probeHolder(ctx, s, g, a.Witnesses)

@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/agent/pgadapter"
 	"matriarch/internal/leader"
 	"matriarch/internal/leader/probe"
 	"matriarch/internal/local/env"
@@ -58,6 +59,11 @@ func (p peers) PingPostgres(ctx context.Context, member fsm.Node) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	return probe.SendSSLRequest(ctx, p.listen, member.Postgres)
+}
+
+// CopyWAL asks a member to fetch the WAL of the member whose answer in the election is from.
+func (p peers) CopyWAL(ctx context.Context, n fsm.Node, from decide.Recruit) (decide.Recruit, error) {
+	return leader.CopyWAL.Send(ctx, p, n, from)
 }
 
 // CompareWAL compares the digest of this node's WAL with a member's digest at the same position (decision 126).
@@ -126,6 +132,20 @@ func (n *node) answerRecruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, 
 		return decide.Recruit{}, rpc.Refusef("it has not adopted its server from Patroni yet")
 	}
 	recruit, err := n.agent.Recruit(ctx, e)
+	if err != nil {
+		return recruit, rpc.Refusef("%v", err)
+	}
+	return recruit, nil
+}
+
+// answerCopyWAL appends another member's WAL to this node's, and returns this node's new answer in the election.
+func (n *node) answerCopyWAL(ctx context.Context, from decide.Recruit) (decide.Recruit, error) {
+	fetch := func(ctx context.Context, c pgwal.Chunk) ([]byte, error) {
+		return pgadapter.ReadWAL.Send(ctx, n.Env.Router, n.Env.State().Nodes[from.Node], c)
+	}
+	recruit, err := n.agent.RecruitAfter(ctx, from.Promise, func(ctx context.Context, own decide.Recruit) error {
+		return n.postgres.Replayer.ExtendWAL(ctx, own, from, fetch)
+	})
 	if err != nil {
 		return recruit, rpc.Refusef("%v", err)
 	}

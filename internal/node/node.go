@@ -218,6 +218,7 @@ func (n *node) wireServices() {
 	planner := switchover.Planner{Env: e, Citus: n.citus, ListSlots: n.postgres.Slots.ListSlots}
 	n.leader = leader.New(leader.Config{
 		Recruiter: peers{Sender: e.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: e.Log,
+		CopyWAL:          peers{Sender: e.Router}.CopyWAL,
 		DescribeSessions: planner.DescribeSessions,
 		OnDecision:       n.onGroupDecision,
 	})
@@ -252,6 +253,8 @@ func (n *node) wireServices() {
 	leader.WouldSwitch.Handle(e.Router, planner.DryRun)
 	leader.Probe.Handle(e.Router, (&probe.Prober{State: e.State, Listen: e.Config.Listen, PG: n.pg}).Probe)
 	leader.Recruit.Handle(e.Router, n.answerRecruit)
+	leader.CopyWAL.Handle(e.Router, n.answerCopyWAL)
+	pgadapter.ReadWAL.Handle(e.Router, n.pg.WAL.ReadChunk)
 	switchover.WaitOpen.Handle(e.Router, rpc.NoAnswer(n.agent.WaitOpen))
 	agent.Pledge.HandleFrom(e.Router, n.answerPledge)
 	agent.RenewReadLease.Handle(e.Router, rpc.NoAnswer(n.agent.GrantReadLease))
@@ -450,7 +453,7 @@ func (n *node) run(ctx context.Context) error {
 	for _, loop := range []func(context.Context) error{
 		n.disconnector.Run, n.admin.Citus.RebalanceAfterJoin, n.postgres.Access.Run, n.backups.Archiver.Run,
 		n.backups.WatchArchive, n.backups.RunBackups, n.backups.RunRestores, n.versions.Run, n.upgrade.Run,
-		n.site.SpoolWAL, n.site.MaintainSites, n.hosts.Run, n.postgres.Subscriptions.Run,
+		n.site.SpoolWAL, n.site.MaintainSites, n.hosts.Run, n.postgres.Subscriptions.Run, n.postgres.Host.Run,
 	} {
 		g.Go(func() error { return n.Env.Management.RunWhileActive(ctx, loop) })
 	}

@@ -139,6 +139,9 @@ func (r *Runner) chooseStandby(ctx context.Context, g fsm.Group) (to fsm.NodeID,
 	switch {
 	case last.State == nil:
 		return "", fmt.Errorf("could not read the cluster status: %w", pollErr)
+	case err == nil && decide.WouldMissort(last.State, last.State.Nodes[to]):
+		return "", Refusef("%s; nothing was changed;\nHINT: accept that with 'matriarch failover%s --candidate %s'",
+			decide.HostObstacle(last.State, last.State.Nodes[to]), last.State.Label(g.ID).Flag(), last.State.Name(to))
 	case err == nil:
 		return to, nil
 	case isSilent(last, g.Lease.Holder):

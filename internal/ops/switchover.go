@@ -18,7 +18,7 @@ type SwitchoverOptions struct {
 	Candidate fsm.NodeID // If empty, the best standby takes over.
 	At        time.Time  // If zero, the switchover starts immediately.
 	// Force terminates blocking transactions, abandons the logical slots that the candidate does not have, and accepts
-	// a candidate with another collation version.
+	// a candidate whose host cannot serve the data.
 	Force     bool
 	WaitMoves time.Duration // how long the switchover waits for shard moves
 	Timeout   time.Duration // how long OperationPlan.Run waits, in addition to WaitMoves
@@ -91,7 +91,7 @@ func (p *OperationPlan) CheckSwitchover(ctx context.Context, st view.Status) err
 		if err != nil || op.Force {
 			return err
 		}
-		return CheckCollation(st.State, to)
+		return CheckHost(st.State, to)
 	})
 	if err != nil {
 		return Refusef("%v", err)
@@ -99,9 +99,9 @@ func (p *OperationPlan) CheckSwitchover(ctx context.Context, st view.Status) err
 	return nil
 }
 
-// CheckCollation returns an error if a switchover to the candidate would change the primary's collation version.
-func CheckCollation(s *fsm.State, candidate fsm.NodeID) error {
-	if why := decide.CollationObstacle(s, s.Nodes[candidate]); !why.IsZero() {
+// CheckHost returns an error if the candidate's host would serve the data worse than the primary's.
+func CheckHost(s *fsm.State, candidate fsm.NodeID) error {
+	if why := decide.HostObstacle(s, s.Nodes[candidate]); !why.IsZero() {
 		return message.Errorf("%s;\nHINT: accept that with 'matriarch switchover%s --force'", why,
 			s.Label(s.Nodes[candidate].Group).Flag())
 	}

@@ -69,9 +69,12 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 		if err != nil {
 			return "", err
 		}
-		// After a refusal to a stopping node, the failover would have the same effects.
+		if n := s.Nodes[to]; g.Op.By.Kind == fsm.AuthorNodeStop && decide.WouldMissort(s, n) {
+			return "", refusal{fsm.ReasonNoSuccessor.With(errors.New(decide.HostObstacle(s, n).String()))}
+		}
+		// After another refusal to a stopping node, the failover would have the same effects.
 		if !g.Op.Force && !g.Op.FromUnhealthy && g.Op.By.Kind != fsm.AuthorNodeStop {
-			err = errlist.Join(pl.checkSlots(ctx, s, g), ops.CheckCollation(s, to))
+			err = errlist.Join(pl.checkSlots(ctx, s, g), ops.CheckHost(s, to))
 		}
 		if err != nil {
 			return "", errlist.Join(err, pl.checkReportedReplay(ctx, s, g, to))
@@ -291,7 +294,7 @@ func (pl Planner) DryRun(ctx context.Context, q leader.SwitchoverCheck) (fsm.Nod
 	ctx, cancelChecks := limitIfRefused(ctx, err)
 	defer cancelChecks()
 	if !q.Force {
-		err = errlist.Join(err, pl.checkSlots(ctx, s, g), ops.CheckCollation(s, to))
+		err = errlist.Join(err, pl.checkSlots(ctx, s, g), ops.CheckHost(s, to))
 	}
 	return to, cmp.Or(errlist.Join(err, pl.previewPause(ctx, l.Term(), s, q)), ctx.Err())
 }

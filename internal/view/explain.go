@@ -80,6 +80,8 @@ func DescribeTakeover(st Status, g fsm.Group) string {
 		return "no node would take over: automatic failover is off"
 	case refusal != nil:
 		return "no standby is ready to take over: " + refusal.Error()
+	case decide.WouldMissort(st.State, st.State.Nodes[to]):
+		return "no node would take over: " + decide.HostObstacle(st.State, st.State.Nodes[to]).String()
 	case isFailoverImpossible(st, g):
 		return "no node would take over: the reachable standbys may be missing acknowledged commits"
 	case earlyFailoverObstacle(st, g) != "":

@@ -451,7 +451,7 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{"save the lines that you need, and then empty the log", "truncate -s 0 FILE"},
 		},
 		{
-			problemCollation, Note, "collation", "prefers other members in a failover, and rebuilds no index",
+			problemCollation, Note, "collation", "promotes other members instead, and rebuilds no index",
 			NextStep{"finish or undo the upgrade of the operating system", "matriarch runbook collation"},
 		},
 		{

@@ -13,7 +13,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/coded"
-	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
@@ -55,7 +54,7 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 		}
 	}
 	for _, check := range []func(context.Context, *pgx.Conn) (fsm.Conditions, error){
-		a.checkSessionLibraries, a.checkReadOnly, a.checkStandbyOnly, a.checkOverridden, a.checkCollations,
+		a.checkSessionLibraries, a.checkReadOnly, a.checkStandbyOnly, a.checkOverridden,
 	} {
 		more, err := check(ctx, c)
 		if err != nil {
@@ -147,25 +146,6 @@ func (a *Auditor) checkStandbyOnly(ctx context.Context, c *pgx.Conn) (out fsm.Co
 		case managed[name] == "":
 			out.Add(fsm.ReadOnlyByFile.With(coded.File(file), line, name))
 		}
-		return nil
-	})
-	return out, err
-}
-
-// checkCollations finds databases whose text was sorted by another version of the C library or of ICU than this host
-// has. PostgreSQL records a database's version from 15 on.
-func (a *Auditor) checkCollations(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
-	if a.Host.Tools().Version.Major() < 15 {
-		return nil, nil
-	}
-	rows, _ := c.Query(ctx, `SELECT array_agg(datname::text ORDER BY datname), made, here FROM
-		(SELECT datname, datcollversion AS made, pg_database_collation_actual_version(oid) AS here FROM pg_database
-			WHERE datallowconn) d
-		WHERE made <> here GROUP BY made, here ORDER BY made, here`)
-	var names []string
-	var made, here string
-	_, err = pgx.ForEachRow(rows, []any{&names, &made, &here}, func() error {
-		out.Add(fsm.CollationMismatch.With(coded.Database(message.List(names)), coded.AsFormer(made), here))
 		return nil
 	})
 	return out, err

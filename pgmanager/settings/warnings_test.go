@@ -51,23 +51,6 @@ func TestWarnings(t *testing.T) {
 	}
 }
 
-// TestChangedCollationIsReported checks the warning about a database that was created with another collation version.
-func TestChangedCollationIsReported(t *testing.T) {
-	p := pgtest.Primary(t)
-	if p.Host.Tools().Version.Major() < 15 ||
-		!pgtest.Value[bool](p, "SELECT EXISTS (SELECT FROM pg_collation WHERE collname = 'en-x-icu')") {
-		t.Skip("needs PostgreSQL 15 or later, built with ICU")
-	}
-	p.SQL("CREATE DATABASE sorted TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C' LOCALE_PROVIDER icu ICU_LOCALE 'en'")
-	p.SQL("UPDATE pg_database SET datcollversion = 'of another host' WHERE datname = 'sorted'")
-	p.Eventually("warns about the collation", func(o pgmanager.Observation) bool {
-		p.Auditor.AuditNext()
-		return slices.ContainsFunc(view.SettingWarnings(o.Conditions), func(w string) bool {
-			return strings.Contains(w, "sorted") && strings.Contains(w, "of another host")
-		})
-	})
-}
-
 // TestInstalledMinorReleaseAwaitsRestart replaces the program of an idle server. Only a new file may be run.
 func TestInstalledMinorReleaseAwaitsRestart(t *testing.T) {
 	p := pgtest.Primary(t)

@@ -46,6 +46,35 @@ func waitCollationProblems(c *cluster.Cluster, nodes ...*cluster.Node) {
 	})
 }
 
+// TestFailoverAvoidsHostThatSortsDifferently loses the primary while only a standby with another C library has the last
+// commits. The other standby must get them, and become the primary.
+func TestFailoverAvoidsHostThatSortsDifferently(t *testing.T) {
+	full.Only(t)
+	c := cluster.New(t)
+	c.Flags = []string{"--pg-bin", pgtest.Bin()}
+	library := buildOtherLibc(c)
+	primary := c.Bootstrap("a")
+	fit := c.Join(0, "c")[0]
+	t.Setenv("LD_PRELOAD", library)
+	upgraded := c.Join(0, "b")[0]
+	t.Setenv("LD_PRELOAD", "")
+	c.WaitHealthy()
+	primary.Exec("app", "CREATE COLLATION english (locale = 'en_US.UTF-8')",
+		"CREATE TABLE words (w text COLLATE english)")
+	waitCollationProblems(c, upgraded)
+	daemons, err := cluster.Query[int](upgraded, "postgres",
+		"SELECT count(*) FROM pg_stat_activity WHERE application_name = 'Citus Maintenance Daemon'")
+	require.NoError(t, err)
+	require.Zero(t, daemons)
+
+	fit.Interrupt()
+	primary.Exec("app", "INSERT INTO words SELECT repeat('x', 1000) FROM generate_series(1, 40000)") // three segments
+	primary.PowerOff()
+	fit.Start()
+	require.Equal(t, fit.Name, c.WaitPrimary(0, primary).Name)
+	wantNumber(t, fit, "SELECT count(*) FROM words", 40000)
+}
+
 // TestOperatingSystemUpgrade upgrades the operating system of two Citus groups, and follows the runbook.
 func TestOperatingSystemUpgrade(t *testing.T) {
 	full.Only(t)

@@ -23,6 +23,7 @@ var features = map[string][]string{
 	},
 	"failover": {
 		"failover", "failsafe", "arbiter", "^fsm/", "^consensus/", "^internal/(agent|leader)/", "^pgmanager/fence/",
+		"^pgmanager/hostcheck/", "e2e/collation_test",
 		"^test/(sim|chaos)/", "e2e/(agent|coldstart|damage|disks|diverged|frozen|interference|modes|networks)_test",
 		"e2e/(falsestandby|guide_operations|retired_epoch|slow_peers|syncoverride|unhealthy)_test",
 	},

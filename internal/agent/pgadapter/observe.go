@@ -33,6 +33,7 @@ type Observer struct {
 	identity atomic.Pointer[host.DataIdentity] // from the last successful read of the data directory
 
 	subscriptions *SubscriptionKeeper
+	host          *HostKeeper
 }
 
 // identifyData identifies the data directory. A directory that was intact keeps its identity while a shortage of
@@ -115,6 +116,8 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 		out.Conditions.Add(fsm.AsideLimitReached.With())
 	}
 	ob.subscriptions.notify(t.Group, out.Conf, o)
+	ob.host.notify(t.Group, out.Conf, o)
+	out.Conditions.Add(ob.host.Faults()...)
 	if !o.Reachable {
 		return out
 	}

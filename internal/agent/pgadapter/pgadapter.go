@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/util/jobwatch"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/hostcheck"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/rebuild"
 )
@@ -67,6 +68,7 @@ type Adapters struct {
 	Forecast     *forecast.Sampler
 
 	Subscriptions *SubscriptionKeeper
+	Host          *HostKeeper
 }
 
 // New returns the implementations of the agent's interfaces for one PostgreSQL server.
@@ -81,11 +83,16 @@ func New(cfg Config) Adapters {
 		self: cfg.Self, log: cfg.Log, jobs: cfg.Jobs, repair: s.pg.Server.MakeSubscriptionsSynchronous,
 		submit: cfg.Submit, positions: make(chan fsm.LSN, 1),
 	}
+	hostKeeper := &HostKeeper{
+		self: cfg.Self, jobs: cfg.Jobs, state: cfg.State, submit: cfg.Submit,
+		reader: &hostcheck.Reader{Sessions: s.pg.Sessions}, checker: &hostcheck.Checker{Sessions: s.pg.Sessions},
+	}
 	return Adapters{
-		Configurator: conf, Slots: slots, Access: access, Replayer: &Replayer{s}, Promoter: &Promoter{s, slots},
+		Configurator: conf, Slots: slots, Access: access, Promoter: &Promoter{s, slots},
+		Replayer: &Replayer{s, hostKeeper}, Host: hostKeeper,
 		Observer: &Observer{
 			server: s, archive: cfg.Archive, conf: conf, slots: slots, access: access,
-			stall: stallDetector{server: s}, forecast: sampler, subscriptions: subscriptions,
+			stall: stallDetector{server: s}, forecast: sampler, subscriptions: subscriptions, host: hostKeeper,
 		},
 		Forecast: sampler, Subscriptions: subscriptions,
 		Rebuilder: &Rebuilder{

@@ -32,6 +32,7 @@ import (
 	"matriarch/internal/util/version"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
+	"matriarch/pgmanager/hostcheck"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -167,6 +168,7 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 		f.Note("the cluster's PostgreSQL loads " + lib + ", which is not installed on this host: " +
 			"install its package first, or PostgreSQL does not start here")
 	}
+	warnOfUnmetNeeds(ctx, f, tools, res)
 	f.Warn(append(res.Warnings, listCertificateWarnings(cfg.Complete(), res)...)...)
 	if opts.rebalance {
 		if err := durable.WritePrivateFile(dir.RebalanceFile(), nil); err != nil {
@@ -180,6 +182,18 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 			describeNode(cfg.Node, cfg.Citus.Enabled), res.ClusterID, f.ConfigFile,
 			describeProxyPort(cfg.Proxy), chooseStartCommand(f.ConfigFile))
 	})
+}
+
+// warnOfUnmetNeeds says what the group's data needs and this host lacks. The host may still join, because a standby
+// with a newer system is how an upgrade begins.
+func warnOfUnmetNeeds(ctx context.Context, f *cmdutil.Factory, tools pghost.Tools, res transport.JoinResponse) {
+	var needs []fsm.HostNeed
+	if json.Unmarshal(res.HostNeeds, &needs) != nil { // An arbiter gets no needs, and an older release sends none.
+		return
+	}
+	for _, fault := range hostcheck.CheckNewHost(ctx, tools, needs) {
+		f.Warn("this host is not fit to be the primary: " + fault.String())
+	}
 }
 
 // fetchClusterObjections completes the host's objections to a join with those of the cluster. It neither uses up the

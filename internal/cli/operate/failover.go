@@ -67,7 +67,7 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error)
 	if decide.MissesSlotCopies(to) {
 		f.Warn(to.Name + ": " + to.Report.Conditions.Find(fsm.SlotCopiesMissing).String())
 	}
-	warnOfCollation(f, st.State, plan.Operation.To)
+	warnOfHost(f, st.State, plan.Operation.To)
 	question := failoverQuestion(st, g, plan.Operation)
 	if err := f.StopIfDryRun(c.Context, question, plan.OperationPut); err != nil {
 		return err

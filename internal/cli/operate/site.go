@@ -41,7 +41,7 @@ func siteCommand(f *cmdutil.Factory) *cli.Command {
 				"Example: matriarch site switchover --to b",
 			Flags: []cli.Flag{
 				cmdutil.StringFlag("to", "the `SITE` that becomes active"),
-				cmdutil.BoolFlag("force", "accept new primaries with another collation version, and terminate "+
+				cmdutil.BoolFlag("force", "accept new primaries whose hosts cannot serve the data, and terminate "+
 					"blocking transactions"),
 				waitFlag(),
 			},
@@ -125,7 +125,7 @@ func switchSiteOver(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return ops.BadOptionf("specify the site with --to")
 	}
 	to := fsm.SiteNamed(c.String("to"))
-	o := siteops.Options{To: to, AcceptCollation: c.Bool("force"), Timeout: c.Duration("wait")}
+	o := siteops.Options{To: to, AcceptUnfitHost: c.Bool("force"), Timeout: c.Duration("wait")}
 	st, err := siteops.CheckSwitchover(c.Context, f.Ops, st, o)
 	if err != nil {
 		return err
@@ -175,7 +175,7 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	candidates := siteops.ListFailoverCandidates(st.State, plan)
 	for _, n := range candidates {
-		warnOfCollation(f, st.State, n.ID)
+		warnOfHost(f, st.State, n.ID)
 	}
 	if !c.Bool("run-hooks") {
 		err := siteops.CheckNoHooks(c.Context, f.Ops, st.State, candidates)

@@ -40,7 +40,7 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.BoolFlag("dry-run", "show which standby would take over, or why none can, and change nothing"),
 			cmdutil.BoolFlag("force",
 				"terminate blocking transactions, and continue even if the candidate is missing logical slots or "+
-					"has another collation version"),
+					"its host cannot serve the data"),
 			waitMovesFlag(),
 			cmdutil.DurationFlag("wait", "how long to wait without progress", 3*time.Minute),
 		},
@@ -97,7 +97,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		if err != nil {
 			return fmt.Errorf("the switchover would be refused: %w", err)
 		}
-		warnOfCollation(f, st.State, to)
+		warnOfHost(f, st.State, to)
 		proxies := f.Ops.FetchProxyReports(c.Context, st.State, proxy.SessionQuery{Group: g.ID})
 		return f.Done("%s would switch over from %s to %s; nothing was changed\n%s",
 			st.State.Label(g.ID).String(), cmp.Or(st.State.Name(g.Lease.Holder), "no primary"),
@@ -106,7 +106,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	if o.Force || !o.At.IsZero() {
 		likely, _ := decide.ChooseSwitchoverCandidate(st.State, g, o.Candidate, st.SinceKeepalive)
-		warnOfCollation(f, st.State, cmp.Or(o.Candidate, likely))
+		warnOfHost(f, st.State, cmp.Or(o.Candidate, likely))
 	}
 	if err := f.Ops.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {
 		return err
@@ -133,9 +133,9 @@ func previewScheduledSwitchover(
 		switchoverQuestion(st, g, plan.Operation))
 }
 
-// warnOfCollation prints a warning if the candidate's promotion would change the primary's collation version.
-func warnOfCollation(f *cmdutil.Factory, s *fsm.State, candidate fsm.NodeID) {
-	if why := decide.CollationObstacle(s, s.Nodes[candidate]); !why.IsZero() {
+// warnOfHost prints a warning if the candidate's host would serve the data worse than the primary's.
+func warnOfHost(f *cmdutil.Factory, s *fsm.State, candidate fsm.NodeID) {
+	if why := decide.HostObstacle(s, s.Nodes[candidate]); !why.IsZero() {
 		f.Warn(why.String())
 	}
 }

@@ -278,3 +278,17 @@ func TestDryRunOfScheduledSwitchoverPassesInMaintenanceMode(t *testing.T) {
 	require.Contains(t, got.Out, "would be scheduled")
 	require.Empty(t, f.Submitted)
 }
+
+func TestFailoverDoesNotChooseHostThatSortsDifferently(t *testing.T) {
+	f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+	for id, n := range f.Leader.State.Nodes {
+		if n.Group == 1 && id != f.Leader.State.Groups[1].LastHolder {
+			n.Report.Conditions.Add(fsm.CollationMismatch.With("app", coded.AsFormer("2.31"), "2.36"))
+			f.Leader.State.Nodes[id] = n
+		}
+	}
+	got := clitest.Invoke(t, f, "", "failover", "--group", "1", "--yes")
+	require.Equal(t, 1, got.Code, got)
+	require.Contains(t, got.Err, "matriarch failover --group 1 --candidate")
+	require.Empty(t, f.Submitted)
+}

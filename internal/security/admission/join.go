@@ -393,6 +393,10 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 	if err != nil {
 		return out, err
 	}
+	out.HostNeeds, err = json.Marshal(s.Groups[g].Host.Needs)
+	if err != nil {
+		return out, err
+	}
 	out.Secrets, err = adm.Env.Dir.Secrets()
 	if err != nil {
 		return out, err

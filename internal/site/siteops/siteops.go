@@ -32,9 +32,9 @@ const readyTimeout = time.Minute
 // Options describes a site switchover.
 type Options struct {
 	To fsm.Site
-	// AcceptCollation permits new primaries with another collation version. The switchovers are then forced, which also
-	// terminates blocking transactions.
-	AcceptCollation bool
+	// AcceptUnfitHost permits new primaries whose hosts cannot serve the data. The switchovers are then forced, which
+	// also terminates blocking transactions.
+	AcceptUnfitHost bool
 	Timeout         time.Duration // for each wait and each switchover
 }
 
@@ -101,12 +101,12 @@ func checkMove(st view.Status, o Options) error {
 		}
 	}
 	for _, g := range listGroupsToMove(s, to) {
-		isAccepted := func(n fsm.Node) bool { return o.checkCollation(s, n) == nil }
+		isAccepted := func(n fsm.Node) bool { return o.checkHost(s, n) == nil }
 		switch candidates := listCandidates(st, g, to); {
 		case len(candidates) == 0:
 			errs = append(errs, fmt.Errorf("%s has no standby at site %s that can take over", s.Label(g.ID), to))
 		case !slices.ContainsFunc(candidates, isAccepted):
-			errs = append(errs, o.checkCollation(s, candidates[0]))
+			errs = append(errs, o.checkHost(s, candidates[0]))
 		}
 	}
 	return errlist.Join(errs...)
@@ -127,8 +127,8 @@ func ListFailoverCandidates(s *fsm.State, plan view.Sites) []fsm.Node {
 	})
 }
 
-func (o Options) checkCollation(s *fsm.State, candidate fsm.Node) error {
-	if why := decide.CollationObstacle(s, candidate); !why.IsZero() && !o.AcceptCollation {
+func (o Options) checkHost(s *fsm.State, candidate fsm.Node) error {
+	if why := decide.HostObstacle(s, candidate); !why.IsZero() && !o.AcceptUnfitHost {
 		return fmt.Errorf("%s; accept that with --force", why)
 	}
 	return nil
@@ -183,7 +183,7 @@ func movePrimaries(ctx context.Context, r *ops.Runner, o Options) error {
 		if next.ID == "" {
 			return r.Submit(ctx, fsm.SiteMoveEnd{Site: o.To, By: r.By})
 		}
-		options := ops.SwitchoverOptions{Candidate: next.ID, Force: o.AcceptCollation, Timeout: o.Timeout}
+		options := ops.SwitchoverOptions{Candidate: next.ID, Force: o.AcceptUnfitHost, Timeout: o.Timeout}
 		plan, err := r.PlanSwitchover(s.Groups[next.Group], options)
 		if err != nil {
 			return err
@@ -207,7 +207,7 @@ func chooseCandidate(st view.Status, g fsm.Group, o Options) (fsm.Node, error) {
 	if decide.MissesSlotCopies(n) {
 		return n, fmt.Errorf("%s has not copied the logical replication slots yet", n.Name)
 	}
-	return n, o.checkCollation(st.State, n)
+	return n, o.checkHost(st.State, n)
 }
 
 // checkIndependent returns an error while a node outside the site votes or acknowledges commits.

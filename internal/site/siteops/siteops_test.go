@@ -44,5 +44,5 @@ func TestMoveToOtherCollationNeedsConsent(t *testing.T) {
 	st.State.Nodes[standby.ID] = standby
 	const refusal = "another collation version"
 	require.ErrorContains(t, checkMove(st, Options{To: "b"}), refusal)
-	require.NotContains(t, fmt.Sprint(checkMove(st, Options{To: "b", AcceptCollation: true})), refusal)
+	require.NotContains(t, fmt.Sprint(checkMove(st, Options{To: "b", AcceptUnfitHost: true})), refusal)
 }

@@ -1,0 +1,79 @@
+package decide
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"matriarch/fsm"
+	"matriarch/fsm/coded"
+)
+
+var (
+	otherCollation = fsm.CollationMismatch.With("app", coded.AsFormer("2.36"), "2.41")
+	missingLibrary = fsm.HostNeedMissing.With("app (extension vector)", fsm.NeedLibrary, "vector")
+)
+
+func withHostFault(fault fsm.Condition, ids ...fsm.NodeID) func(*GroupView) {
+	return func(v *GroupView) {
+		for _, id := range ids {
+			n := v.State.Nodes[id]
+			n.Report.Conditions.Add(fault)
+			v.State.Nodes[id] = n
+		}
+	}
+}
+
+func withOtherCollation(ids ...fsm.NodeID) func(*GroupView) {
+	return withHostFault(otherCollation, ids...)
+}
+
+func withoutLibrary(ids ...fsm.NodeID) func(*GroupView) { return withHostFault(missingLibrary, ids...) }
+
+func copyFailed(id fsm.NodeID) func(*GroupView) {
+	return func(v *GroupView) { v.CopyFailures = map[fsm.NodeID]string{id: "no such file"} }
+}
+
+func afterGrace(v *GroupView) { v.QuorumFor = HealthyGrace }
+
+// primaryServedMissorted records that the last primary's host had another collation version.
+func primaryServedMissorted(v *GroupView) {
+	v.Group.Host.PrimaryFaults = fsm.Conditions{otherCollation}
+	v.State.Groups[0] = v.Group
+}
+
+func TestHostIsComparedWithThePrimarys(t *testing.T) {
+	v := election(held, setRole("a", fsm.RolePrimary), withOtherCollation("b"))
+	obstacleOf := func(id fsm.NodeID) fsm.Reason { return HostObstacle(v.State, v.State.Nodes[id]) }
+	require.NotZero(t, obstacleOf("b"))
+	require.Zero(t, obstacleOf("c"))
+
+	withHostFault(fsm.CollationMismatch.With("app, shop", coded.AsFormer("2.36"), "2.41"), "a")(&v)
+	require.Zero(t, obstacleOf("b"), "only the versions count")
+	require.Zero(t, obstacleOf("c"), "a switchover returns to the recorded version")
+
+	withoutLibrary("b")(&v)
+	require.Contains(t, obstacleOf("b").String(), "extension vector")
+	require.False(t, WouldMissort(v.State, v.State.Nodes["b"]))
+
+	newer := fsm.CollationMismatch.With("app", coded.AsFormer("2.36"), "2.42")
+	withHostFault(newer, "b")(&v)
+	require.Equal(t, newer, WorstHostFault(v.State, v.State.Nodes["b"]))
+}
+
+func TestAnswerRevealsUnreportedHostFault(t *testing.T) {
+	upgraded := rec("b", 300)
+	upgraded.HostFault = otherCollation
+	f := groupFacts(election(recruits(upgraded, rec("c", 300))))
+	require.Equal(t, fsm.NodeID("c"), f.chooseWinner().Node)
+	require.Nil(t, f.planWALCopy())
+
+	f = groupFacts(election(recruits(upgraded, rec("c", 200))))
+	require.Nil(t, f.chooseWinner())
+	require.Equal(t, &CopyWAL{From: upgraded, To: rec("c", 200)}, f.planWALCopy())
+}
+
+func TestWaitingElectionNamesTheCommandForConsent(t *testing.T) {
+	p := Cluster(election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("b", "c")))
+	require.Contains(t, p.Reason.String(), "'matriarch failover --group 0 --candidate n-b'")
+}

@@ -1,0 +1,76 @@
+package fsm
+
+import (
+	"reflect"
+	"slices"
+)
+
+func init() { register(sanitizeText, HostNeedsObserved{}) }
+
+// HostNeedsProtocol is the protocol version from which a primary records what its catalogs need from a host.
+const HostNeedsProtocol = 4
+
+// MaxHostNeeds is the number of needs that a group stores.
+const MaxHostNeeds = 200
+
+// NeedKind says what a HostNeed names.
+type NeedKind string
+
+// These are the kinds of needs. Their values appear in messages.
+const (
+	NeedLocale         NeedKind = "locale"
+	NeedICULocale      NeedKind = "ICU locale"
+	NeedLibrary        NeedKind = "library"
+	NeedTextSearchFile NeedKind = "text search file"
+)
+
+// HostNeed is something outside the data directory that a group's catalogs refer to.
+type HostNeed struct {
+	Kind NeedKind `json:"kind"`
+	Name string   `json:"name"`
+	// Version is the collation version that the catalog has recorded for a locale, if any.
+	Version string `json:"version,omitempty"`
+	// Database and Collation are the OIDs of a collation with this locale. Both are 0 for a database's default.
+	Database  uint32 `json:"database,omitempty"`
+	Collation uint32 `json:"collation,omitempty"`
+	Users     string `json:"users"` // Users names the databases and objects that have the need, for display.
+}
+
+// HostNeeds describes what a group's data needs from a host, as the group's last primary has found it.
+type HostNeeds struct {
+	Needs []HostNeed `json:"needs,omitempty"`
+	// PrimaryFaults say which needs the primary's own host did not meet. Unlike the primary's report, they outlast its
+	// crash.
+	PrimaryFaults Conditions `json:"primary_faults,omitempty"`
+}
+
+// HostNeedsObserved is the command with which a primary records what its catalogs need from a host.
+type HostNeedsObserved struct {
+	Group GroupID   `json:"group"`
+	Epoch Epoch     `json:"epoch"`
+	Host  HostNeeds `json:"host"`
+}
+
+// Kind implements Command.
+func (HostNeedsObserved) Kind() string { return "host_needs_observed" }
+
+func (HostNeedsObserved) since() int { return HostNeedsProtocol }
+
+func (c HostNeedsObserved) apply(e transition) Result {
+	g := e.Groups[c.Group]
+	if r := checkLeaseHolder(e, g, c.Epoch); !r.OK {
+		return r
+	}
+	if len(c.Host.Needs) > MaxHostNeeds {
+		return refuse("cannot record %d needs of a host: the limit is %d", len(c.Host.Needs), MaxHostNeeds)
+	}
+	g.Host = c.Host
+	return e.store(g)
+}
+
+// Changes reports whether the command would change the group.
+func (c HostNeedsObserved) Changes(g Group) bool {
+	stored := HostNeeds{slices.Clone(c.Host.Needs), slices.Clone(c.Host.PrimaryFaults)}
+	sanitizeStrings(reflect.ValueOf(&stored).Elem())
+	return !slices.Equal(g.Host.Needs, stored.Needs) || !slices.Equal(g.Host.PrimaryFaults, stored.PrimaryFaults)
+}

@@ -1,0 +1,150 @@
+package pgadapter
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/util/poll"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/hostcheck"
+)
+
+const (
+	hostPollInterval = time.Second
+	hostPollTimeout  = 30 * time.Second
+	// statisticsDelay is how long after a commit PostgreSQL's statistics may begin to show it.
+	statisticsDelay = 15 * time.Second
+	// A host is checked again after hostRecheckAfter if WAL was written or a repair is awaited, and otherwise after
+	// maxHostCheckAge.
+	hostRecheckAfter = 10 * time.Second
+	maxHostCheckAge  = 5 * time.Minute
+	// electionCheckTimeout limits how long a check of the host delays the answer in an election.
+	electionCheckTimeout = 2 * time.Second
+)
+
+// HostKeeper checks whether this host can serve the group's data. On a primary, it also records in the cluster state
+// what the catalogs need from a host. It runs in its own goroutine, so it never delays the agent's main loop.
+type HostKeeper struct {
+	self    fsm.NodeID
+	jobs    *jobwatch.Tracker
+	state   func() *fsm.State
+	submit  func(context.Context, fsm.Command) (fsm.Result, error)
+	reader  *hostcheck.Reader
+	checker *hostcheck.Checker
+
+	observed atomic.Pointer[hostObservation] // nil while the server does not answer
+	faults   atomic.Pointer[fsm.Conditions]  // the result of the last successful check
+
+	// Only Run uses the remaining fields.
+	previous  hostObservation
+	writtenAt time.Time // when the server or its WAL position last changed
+	reading   hostcheck.Reading
+	readErr   error
+	checked   []fsm.HostNeed // the needs of the last successful check
+	checkedAt time.Time      // zero if the running server has not been checked
+}
+
+// hostObservation is the part of an observation of the server that tells a HostKeeper what to do.
+type hostObservation struct {
+	postmaster int
+	position   fsm.LSN
+	openIn     fsm.Epoch // the epoch of a primary that admits clients, and otherwise zero
+}
+
+// notify passes on an observation of the server. It never blocks.
+func (k *HostKeeper) notify(g fsm.Group, c decide.Conf, o pgmanager.Observation) {
+	seen := &hostObservation{postmaster: o.PID, position: max(o.InsertLSN, o.ReplayLSN)}
+	if !o.Reachable {
+		seen = nil
+	} else if !o.InRecovery && c.Phase == decide.Open && g.Lease.Holder == k.self && g.Maintenance == nil {
+		seen.openIn = g.Epoch
+	}
+	k.observed.Store(seen)
+}
+
+// Faults returns the needs that this host did not meet at its last check.
+func (k *HostKeeper) Faults() fsm.Conditions {
+	if faults := k.faults.Load(); faults != nil {
+		return *faults
+	}
+	return nil
+}
+
+// Run checks the host whenever the server or the needs may have changed, until ctx ends.
+func (k *HostKeeper) Run(ctx context.Context) error {
+	for poll.Sleep(ctx, hostPollInterval) {
+		if seen := k.observed.Load(); seen != nil {
+			pollCtx, cancel := context.WithTimeout(ctx, hostPollTimeout)
+			k.jobs.Record(fsm.JobHostCheck, k.update(pollCtx, *seen, time.Now()))
+			cancel()
+		}
+	}
+	return ctx.Err()
+}
+
+// update does the work that is due. On a server that writes no WAL, that is only one check every maxHostCheckAge.
+func (k *HostKeeper) update(ctx context.Context, seen hostObservation, now time.Time) error {
+	s := k.state()
+	g := s.Groups[s.Nodes[k.self].Group]
+	// A new primary waits for one poll, so that the Raft leader is the first to enter its Citus databases.
+	mayRecord := !seen.openIn.IsZero() && seen.openIn == k.previous.openIn &&
+		s.Cluster.ActiveProtocol >= fsm.HostNeedsProtocol
+	if seen != k.previous {
+		k.writtenAt = now
+	}
+	if seen.postmaster != k.previous.postmaster {
+		k.checkedAt = time.Time{}
+	}
+	k.previous = seen
+	if !mayRecord {
+		k.reader.Forget()
+		k.reading, k.readErr = hostcheck.Reading{}, nil
+	} else if !k.reading.IsCurrent || now.Sub(k.writtenAt) < statisticsDelay {
+		k.reading, k.readErr = k.reader.Poll(ctx, now)
+	}
+	needs := g.Host.Needs
+	if k.reading.IsComplete {
+		needs = k.reading.Needs
+	}
+	mayHaveChanged := k.writtenAt.After(k.checkedAt) || len(k.Faults()) > 0
+	age := now.Sub(k.checkedAt)
+	if !slices.Equal(needs, k.checked) || age > maxHostCheckAge || mayHaveChanged && age > hostRecheckAfter {
+		faults, err := k.checker.Check(ctx, needs)
+		if err != nil {
+			return err
+		}
+		k.faults.Store(&faults)
+		k.checked, k.checkedAt = needs, now
+	}
+	record := fsm.HostNeedsObserved{Group: g.ID, Epoch: seen.openIn}
+	record.Host = fsm.HostNeeds{Needs: needs, PrimaryFaults: k.Faults()}
+	if !mayRecord || !record.Changes(g) {
+		return k.readErr
+	}
+	res, err := k.submit(ctx, record)
+	if err == nil {
+		err = res.Err()
+	}
+	return errors.Join(k.readErr, err)
+}
+
+// checkForElection returns the host's worst fault for the newest needs in the cluster state. If the check fails, the
+// previous one counts, because the election needs this member's answer.
+func (k *HostKeeper) checkForElection(ctx context.Context) fsm.Condition {
+	ctx, cancel := context.WithTimeout(ctx, electionCheckTimeout)
+	defer cancel()
+	s := k.state()
+	n := s.Nodes[k.self]
+	faults, err := k.checker.Check(ctx, s.Groups[n.Group].Host.Needs)
+	if err != nil {
+		faults.Add(k.Faults()...)
+	}
+	n.Report.Conditions = faults
+	return decide.WorstHostFault(s, n)
+}

@@ -1,0 +1,53 @@
+package pgadapter
+
+import (
+	"context"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"matriarch/fsm"
+	"matriarch/test/harness/pgtest"
+)
+
+func TestPrimaryRecordsItsNeedsOnceAndThenRests(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL(`CREATE FUNCTION public.f() RETURNS language_handler AS 'plpgsql', 'plpgsql_call_handler' LANGUAGE c`)
+	p.SQL(`UPDATE pg_proc SET probin = 'gone' WHERE proname = 'f'`)
+	s := fsm.NewState()
+	s.Cluster.ActiveProtocol = fsm.HostNeedsProtocol
+	records := 0
+	k := New(Config{
+		Instance: p.Instance, State: func() *fsm.State { return s },
+		Submit: func(_ context.Context, c fsm.Command) (fsm.Result, error) {
+			records++
+			s.Groups[0] = fsm.Group{Host: c.(fsm.HostNeedsObserved).Host}
+			return fsm.Result{OK: true}, nil
+		},
+	}).Host
+	seen, now := hostObservation{postmaster: 1, position: 1, openIn: pgtest.Epoch(1)}, time.Now()
+	for range 2 {
+		require.NoError(t, k.update(p.Ctx(), seen, now))
+	}
+	want := fsm.Conditions{fsm.HostNeedMissing.With("postgres (function f)", fsm.NeedLibrary, "gone")}
+	require.Equal(t, want, s.Groups[0].Host.PrimaryFaults)
+	require.NoError(t, k.update(p.Ctx(), seen, now))
+	require.Equal(t, 1, records)
+
+	p.SQL("DROP FUNCTION public.f()")
+	for k.Faults() != nil {
+		now = now.Add(time.Minute)
+		seen.position++
+		require.NoError(t, k.update(p.Ctx(), seen, now))
+	}
+	for !k.reading.IsCurrent {
+		now = now.Add(time.Minute)
+		require.NoError(t, k.update(p.Ctx(), seen, now))
+	}
+	require.Empty(t, s.Groups[0].Host.PrimaryFaults)
+
+	p.Stop(syscall.SIGQUIT)
+	require.NoError(t, k.update(p.Ctx(), seen, k.checkedAt.Add(time.Minute)), "an idle server gets no query")
+}

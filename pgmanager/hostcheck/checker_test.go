@@ -1,0 +1,115 @@
+package hostcheck_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/hostcheck"
+	"matriarch/test/harness/pgtest"
+)
+
+func execIn(p *pgtest.Node, database, sql string) {
+	p.Must(p.Sessions.InDatabase(p.Ctx(), "prepare the test", database, func(c *pgx.Conn) error {
+		_, err := c.Exec(p.Ctx(), "SET search_path = public; "+sql)
+		return err
+	}))
+}
+
+// findFaults reads the needs of all databases, and checks them.
+func findFaults(t *testing.T, p *pgtest.Node) fsm.Conditions {
+	t.Helper()
+	reading, err := (&hostcheck.Reader{Sessions: p.Sessions}).Poll(p.Ctx(), time.Now())
+	require.NoError(t, err)
+	require.True(t, reading.IsComplete)
+	faults, err := (&hostcheck.Checker{Sessions: p.Sessions}).Check(p.Ctx(), reading.Needs)
+	require.NoError(t, err)
+	return faults
+}
+
+func TestMissingFilesAndLocalesAreFound(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE DATABASE shop")
+	execIn(p, "shop", `CREATE FUNCTION handler() RETURNS language_handler
+			AS '$libdir/plpgsql', 'plpgsql_call_handler' LANGUAGE c;
+		CREATE FUNCTION bare() RETURNS language_handler AS 'plpgsql', 'plpgsql_call_handler' LANGUAGE c;
+		ALTER EXTENSION plpgsql ADD FUNCTION handler();
+		CREATE TEXT SEARCH DICTIONARY words (TEMPLATE = ispell, DictFile = ispell_sample, AffFile = ispell_sample,
+			StopWords = english);
+		CREATE COLLATION local (locale = 'C.UTF-8'); CREATE TABLE t (v text COLLATE local)`)
+	require.Empty(t, findFaults(t, p))
+
+	execIn(p, "shop", `UPDATE pg_proc SET probin = '$libdir/gone' WHERE proname = 'handler';
+		UPDATE pg_ts_dict SET dictinitoption = replace(dictinitoption, 'english', 'gone') WHERE dictname = 'words';
+		UPDATE pg_collation SET collcollate = 'xx_XX.UTF-8' WHERE collname = 'local'`)
+	require.Equal(t, fsm.Conditions{
+		fsm.HostNeedMissing.With("shop (collation local)", fsm.NeedLocale, "xx_XX.UTF-8"),
+		fsm.HostNeedMissing.With("shop (extension plpgsql)", fsm.NeedLibrary, "$libdir/gone"),
+		fsm.HostNeedMissing.With("shop (dictionary words)", fsm.NeedTextSearchFile, "gone.stop"),
+	}, findFaults(t, p))
+}
+
+func TestOnlyCollationsInUseAreCompared(t *testing.T) {
+	p := pgtest.Primary(t)
+	major := p.Host.Tools().Version.Major()
+	if major < 15 || !pgtest.Value[bool](p, "SELECT EXISTS (SELECT FROM pg_collation WHERE collname = 'en-x-icu')") {
+		t.Skip("needs PostgreSQL 15 or later, built with ICU")
+	}
+	p.SQL("CREATE DATABASE shop TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C' LOCALE_PROVIDER icu ICU_LOCALE 'en'")
+	execIn(p, "shop", `CREATE TABLE t (a text COLLATE "de-x-icu", b text); CREATE INDEX ON t (b COLLATE "sv-x-icu")`)
+	want := []string{"shop has version old", "shop (collation de-x-icu) has", "shop (collation sv-x-icu) has"}
+	if major >= 16 {
+		execIn(p, "shop", `CREATE INDEX ON t (b COLLATE unicode)`)
+		want = append(want, "shop (collation unicode) has")
+	}
+	require.Empty(t, findFaults(t, p))
+
+	execIn(p, "shop", `UPDATE pg_collation SET collversion = 'old' WHERE collprovider = 'i';
+		UPDATE pg_database SET datcollversion = 'old' WHERE datname = 'shop'`)
+	faults := findFaults(t, p)
+	require.Len(t, faults, len(want))
+	for _, text := range want {
+		require.Contains(t, fmt.Sprint(faults), text)
+	}
+}
+
+func TestPollEntersOnlyChangedDatabases(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE DATABASE shop")
+	p.SQL("CREATE DATABASE quiet")
+	reader := &hostcheck.Reader{Sessions: p.Sessions}
+	now := time.Now().Add(time.Hour)
+	poll := func() string {
+		now = now.Add(time.Hour)
+		reading, err := reader.Poll(p.Ctx(), now)
+		require.NoError(t, err)
+		return fmt.Sprint(reading.Needs)
+	}
+	poll()
+	p.SQL("UPDATE pg_database SET datctype = 'xx_XX' WHERE datname = 'quiet'") // Every login there now fails.
+	execIn(p, "shop", `CREATE FUNCTION f() RETURNS language_handler AS 'plpgsql', 'plpgsql_call_handler' LANGUAGE c`)
+	p.Eventually("finds the function", func(pgmanager.Observation) bool {
+		return strings.Contains(poll(), "shop (function f)")
+	})
+}
+
+func TestNewHostIsCheckedWithoutServer(t *testing.T) {
+	needs := []fsm.HostNeed{
+		{Kind: fsm.NeedLocale, Name: "xx_XX.UTF-8", Users: "a"},
+		{Kind: fsm.NeedLocale, Name: "C.UTF-8", Users: "b"},
+		{Kind: fsm.NeedLocale, Name: "C.UTF-8", Version: "1.0", Users: "c"},
+		{Kind: fsm.NeedLibrary, Name: "$libdir/plpgsql", Users: "d"},
+		{Kind: fsm.NeedLibrary, Name: "$libdir/gone", Users: "e"},
+	}
+	faults := hostcheck.CheckNewHost(t.Context(), pgtest.Tools(t), needs)
+	require.Len(t, faults, 3)
+	require.Equal(t, fsm.HostNeedMissing.With("a", fsm.NeedLocale, "xx_XX.UTF-8"), faults[0])
+	require.Contains(t, faults[1].String(), "the collation in c has version 1.0")
+	require.Equal(t, fsm.HostNeedMissing.With("e", fsm.NeedLibrary, "$libdir/gone"), faults[2])
+}
