@@ -69,10 +69,11 @@ func HostObstacle(s *fsm.State, n fsm.Node) fsm.Reason {
 func WouldMissort(s *fsm.State, n fsm.Node) bool { return fitnessOf(s, n) == hostMissorts }
 
 // hasHostConsent reports whether an operator has accepted a member as primary whatever its host lacks: by naming it in
-// a failover, or by forcing a switchover.
+// a failover, or by forcing a switchover. No consent is needed while the last primary's own faults are not recorded.
 func (f GroupFacts) hasHostConsent(id fsm.NodeID) bool {
 	op := f.Group.Op
-	return op != nil && op.To == id && (op.Kind == fsm.Failover || op.Kind == fsm.Switchover && op.Force)
+	return f.State.Cluster.ActiveProtocol < fsm.HostNeedsProtocol ||
+		op != nil && op.To == id && (op.Kind == fsm.Failover || op.Kind == fsm.Switchover && op.Force)
 }
 
 // needsHostConsent reports whether a member may not be elected because it would give wrong results. If that is true of

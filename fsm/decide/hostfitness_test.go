@@ -16,6 +16,7 @@ var (
 
 func withHostFault(fault fsm.Condition, ids ...fsm.NodeID) func(*GroupView) {
 	return func(v *GroupView) {
+		v.State.Cluster.ActiveProtocol = fsm.Protocol
 		for _, id := range ids {
 			n := v.State.Nodes[id]
 			n.Report.Conditions.Add(fault)
@@ -68,7 +69,7 @@ func TestAnswerRevealsUnreportedHostFault(t *testing.T) {
 	require.Equal(t, fsm.NodeID("c"), f.chooseWinner().Node)
 	require.Nil(t, f.planWALCopy())
 
-	f = groupFacts(election(recruits(upgraded, rec("c", 200))))
+	f = groupFacts(election(recruits(upgraded, rec("c", 200)), withOtherCollation()))
 	require.Nil(t, f.chooseWinner())
 	require.Equal(t, &CopyWAL{From: upgraded, To: rec("c", 200)}, f.planWALCopy())
 }
@@ -76,4 +77,10 @@ func TestAnswerRevealsUnreportedHostFault(t *testing.T) {
 func TestWaitingElectionNamesTheCommandForConsent(t *testing.T) {
 	p := Cluster(election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("b", "c")))
 	require.Contains(t, p.Reason.String(), "'matriarch failover --group 0 --candidate n-b'")
+}
+
+func TestNoConsentIsNeededDuringAnUpgrade(t *testing.T) {
+	v := election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("b", "c"), afterGrace)
+	v.State.Cluster.ActiveProtocol = 3
+	require.IsType(t, GrantLease{}, Cluster(v).Action)
 }
