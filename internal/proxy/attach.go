@@ -195,7 +195,10 @@ func (v *clientConn) checkPassThrough(s *assignment, server *net.TCPConn, waitDe
 	encryption := access.TLS
 	if v.packet.packetKind == wantSession {
 		encryption = access.Unencrypted
-		startup, _ = parseStartup(v.packet.raw) // PostgreSQL reports a malformed packet.
+		// PostgreSQL accepts some malformed packets, whose role the rules could not be applied to.
+		if startup, err = parseStartup(v.packet.raw); err != nil && len(policy.Rules) > 0 {
+			return fmt.Errorf("%w: %w", errClient, err)
+		}
 	} else if v.packet.packetKind == wantEncryption && v.packet.asksForGSS() {
 		encryption = access.GSS
 	}

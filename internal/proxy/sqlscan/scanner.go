@@ -228,7 +228,7 @@ func (s *scanner) scanSetConfig() {
 	switch name, value, isLocal := arguments[0], arguments[1], arguments[2]; {
 	case name == token{stringConstant, messageLevel} && value.kind == stringConstant &&
 		showsWarnings.MatchString(value.text):
-	case name.kind == stringConstant:
+	case name.kind == stringConstant && !strings.Contains(name.text, "%"): // The function format replaces a %.
 		s.found.Add(name.text)
 	case isLocal == token{word, "true"} || isLocal == token{stringConstant, "true"}:
 	case name.kind == bindParameter && len(s.namePositions) < maxNamePositions:
@@ -245,7 +245,8 @@ func (s *scanner) scanArguments() (arguments [3]token) {
 	s.depth++
 	defer func() { s.depth-- }()
 	var position, tokens int
-	for open := 1; open > 0 && s.depth <= maxDepth && s.kind != endOfInput && !s.isAt(";"); {
+	open := 1
+	for open > 0 && s.depth <= maxDepth && s.kind != endOfInput && !s.isAt(";") {
 		switch {
 		case s.acceptToken("(", "["):
 			open++
@@ -267,6 +268,9 @@ func (s *scanner) scanArguments() (arguments [3]token) {
 			}
 			s.scanToken()
 		}
+	}
+	if open > 0 && position < len(arguments) { // Dynamic SQL may append the rest of this argument.
+		arguments[position] = token{}
 	}
 	return arguments
 }

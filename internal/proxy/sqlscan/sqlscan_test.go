@@ -50,6 +50,8 @@ var scanCases = map[string][]string{
 		inBlock("PERFORM set_config($1, 'v', false)"), strings.Repeat("set_config(", 1000),
 		inBlock("EXECUTE format('SET %s = %L', n, v)"), inBlock("EXECUTE format('set session a.%I to %L', n, v)"),
 		inBlock("EXECUTE format('SET %s.%s = 1', 'a', n)"), inBlock("EXECUTE format('SET %s = %L', 'a.' || n, v)"),
+		inBlock("EXECUTE 'SELECT set_config(''a.' || n || ''', $1, false)' USING v"),
+		inBlock("EXECUTE format('SELECT set_config(''a.%s'', %L, false)', n, v)"),
 		inBlock("q := 'RESET ROLE; SET ' || n"), inBlock(`EXECUTE 'SET "a.b_' || n || '" = 1'`),
 		inBlock("EXECUTE format($$ SET %1$s = 1 $$, n)"), `DO $$plpy.execute(f"SET {n} = 1")$$`,
 		inBlock("EXECUTE format('SELECT set_config(%L, %L, false)', n, v)"), "SELECT run('SET ' || n) FROM t",
