@@ -17,6 +17,8 @@ const (
 	// slotCopyStallLimit is how long a switchover waits for a candidate that makes no progress with its copies.
 	slotCopyStallLimit = time.Minute
 	slotPollInterval   = 250 * time.Millisecond
+	// stopStallLimit replaces slotCopyStallLimit for a stopping node, which gives up its switchover after 30 s.
+	stopStallLimit = 20 * time.Second
 )
 
 // listLogicalSlots returns the primary's logical slots. It asks the server, because the cluster state lists a new slot
@@ -70,7 +72,10 @@ func (pl Planner) awaitSlotCopies(ctx context.Context, s *fsm.State, g fsm.Group
 	var missing []string
 	var fetched int64
 	hasWaited := false
-	lastProgress := time.Now()
+	lastProgress, stallLimit := time.Now(), slotCopyStallLimit
+	if g.Op.By.Kind == fsm.AuthorNodeStop {
+		stallLimit = stopStallLimit
+	}
 	err := poll.Until(ctx, slotPollInterval, func() (bool, error) {
 		slots := slices.DeleteFunc(pl.listLogicalSlots(ctx, s, g), fsm.Slot.IsForTableSync)
 		var copies SlotCopies
@@ -92,7 +97,7 @@ func (pl Planner) awaitSlotCopies(ctx context.Context, s *fsm.State, g fsm.Group
 			now := pl.Env.State()
 			_, unfit = decide.ChooseSwitchoverCandidate(now, now.Groups[g.ID], to, pl.Env.LastSeen(now))
 		}
-		if time.Since(lastProgress) > slotCopyStallLimit {
+		if time.Since(lastProgress) > stallLimit {
 			return true, unfit
 		}
 		return len(missing) == 0 && unfit == nil, nil

@@ -241,7 +241,9 @@ func (d *Dir) CheckTablespacesPresent() error {
 		}
 		if !slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return strings.HasPrefix(e.Name(), prefix) }) {
 			return message.Errorf("the files of tablespace %s are missing from %s:"+
-				"\nHINT: mount its volume; if they are lost, run 'matriarch reinit %s'", oid, p.Dir, d.Host.Name)
+				"\nHINT: mount its volume; if they are lost, run 'matriarch reinit %s'; if they were all temporary, "+
+				"create the empty directory %sCATALOG there, with the catalog version from pg_controldata",
+				oid, p.Dir, d.Host.Name, prefix)
 		}
 	}
 	return nil
