@@ -114,7 +114,10 @@ func (c *Commits) ListNewestRecords(
 	var conn *pgx.Conn
 	if idle, isFound := c.idle.LoadAndDelete(database); isFound {
 		conn = idle.(*idleSession).conn
-	} else if conn, err = c.sessions.ConnectToDatabase(ctx, database, host.Quiet); err != nil {
+	} else {
+		conn, err = c.sessions.ConnectToDatabase(ctx, database, host.Quiet)
+	}
+	if err != nil {
 		return nil, err
 	}
 	var hasCitus bool

@@ -41,7 +41,8 @@ func (a *Agent) RecruitAfter(
 			defer context.AfterFunc(ctx, cancel)()
 			recruit, err = a.recruiter.promise(jobCtx, t, e)
 			if err == nil && extendWAL != nil {
-				if err = extendWAL(jobCtx, recruit); err == nil {
+				err = extendWAL(jobCtx, recruit)
+				if err == nil {
 					recruit, err = a.recruiter.promise(jobCtx, t, e)
 				}
 			}

@@ -181,10 +181,11 @@ func testKilledPush(s *site) {
 
 // pushWithRetries retries a push, as PostgreSQL would, while pgBackRest's repository host is busy with another file.
 func (s *site) pushWithRetries(name, path string) error {
-	const codeLockAcquire = 50
+	busyCodes := []int{50, 103} // The second means that no repository was usable, as when its host has the lock.
 	for ctx := s.ctx(); ; {
 		err := s.Push(ctx, name, path)
-		if exit, hasExited := errors.AsType[*exec.ExitError](err); !hasExited || exit.ExitCode() != codeLockAcquire {
+		exit, hasExited := errors.AsType[*exec.ExitError](err)
+		if !hasExited || !slices.Contains(busyCodes, exit.ExitCode()) {
 			return err
 		}
 	}

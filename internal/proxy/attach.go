@@ -196,7 +196,8 @@ func (v *clientConn) checkPassThrough(s *assignment, server *net.TCPConn, waitDe
 	if v.packet.packetKind == wantSession {
 		encryption = access.Unencrypted
 		// PostgreSQL accepts some malformed packets, whose role the rules could not be applied to.
-		if startup, err = parseStartup(v.packet.raw); err != nil && len(policy.Rules) > 0 {
+		startup, err = parseStartup(v.packet.raw)
+		if err != nil && len(policy.Rules) > 0 {
 			return fmt.Errorf("%w: %w", errClient, err)
 		}
 	} else if v.packet.packetKind == wantEncryption && v.packet.asksForGSS() {
