@@ -13,6 +13,9 @@ import (
 func TestTaggedLastPrimaryIsElectedAgain(t *testing.T) {
 	runScenario(t, 0, []int{3}, func(s *scenario) string {
 		tagged := s.candidate
+		if why := s.allowLoneCommits(); why != "" {
+			return why
+		}
 		if why := s.setTags(tagged, fsm.Tags{NoFailover: true}); why != "" {
 			return why
 		}
