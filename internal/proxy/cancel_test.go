@@ -85,8 +85,11 @@ func TestCancelLeavesWaitingCommitInvisible(t *testing.T) {
 		options string
 		fault   *session.Answer
 	}{
-		{"", nil}, {"user=quiet sslmode=disable", nil}, {"user=legacy", nil},
-		{"", new(session.NoAnswer)}, {"", new(session.IsUnsupported)},
+		{"", nil},
+		{"user=quiet sslmode=disable", nil},
+		{"user=legacy", nil},
+		{"", new(session.NoAnswer)},
+		{"", new(session.IsUnsupported)},
 	} {
 		l.agentFault.Store(c.fault)
 		conn := l.connect(c.options)

@@ -53,7 +53,7 @@ func TestBundleHasNoSecrets(t *testing.T) {
 		"-c", "DO $$ BEGIN RAISE LOG 'a client sent %', '"+token+"'; END $$")
 	c.Eventually("archiving fails", func() error {
 		st, err := other.Status()
-		if err == nil && !strings.Contains(st.State.Nodes[n.ID()].Report.ArchiveError(), "cannot access") {
+		if err == nil && !strings.Contains(st.State.Nodes[n.ID()].Report.ArchiveError(), "exit status") {
 			err = errNotYet
 		}
 		return err

@@ -28,7 +28,9 @@ func TestFailedSecondPhaseIsNoSuccess(t *testing.T) {
 	}{
 		"simple protocol":   {messages{warning}, messages{insert, ready}, ShowsWarnings, IsConfirmed},
 		"extended protocol": {messages{insert, warning}, messages{ready}, ShowsWarnings, IsConfirmed},
-		"error":             {messages{warning, &pgproto3.ErrorResponse{}, ready, insert}, nil, ShowsWarnings, NoAnswer},
+		"error": {
+			messages{warning, &pgproto3.ErrorResponse{}, ready, insert}, nil, ShowsWarnings, NoAnswer,
+		},
 		"hidden":            {messages{begin, insert}, messages{commit}, HidesWarnings, NoAnswer},
 		"hidden, completed": {messages{insert, ready}, nil, HidesWarnings, IsConfirmed},
 		"hidden, old agent": {messages{insert, ready}, nil, HidesWarnings, IsUnsupported},

@@ -335,6 +335,21 @@ func majorVersion(v string) string {
 	return ""
 }
 
+// listGroupWarnings returns what the operator should know about the group that a node has joined.
+func listGroupWarnings(s *fsm.State, g fsm.GroupID) (warnings []string) {
+	if g != 0 && len(s.Members(g)) == 1 {
+		warnings = append(warnings, view.MissingSlotWarnings(s, g)...)
+		if plan.WillAwaitStandbys(s, g) {
+			warnings = append(warnings, fmt.Sprintf("group %d takes no shards until it has as many "+
+				"synchronous standbys as the other workers", g))
+		}
+	}
+	if slices.Contains(decide.ListUnprotectedGroups(s), g) {
+		warnings = append(warnings, view.DescribeUnprotectedGroup(s, g))
+	}
+	return warnings
+}
+
 // buildJoinResponse signs the new node's certificate, and adds the cluster's secrets unless the node is an arbiter.
 func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinResponse, error) {
 	s := adm.Env.State()
@@ -357,16 +372,7 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 		out.CertPEM, out.CAPEM = c.Cert, c.CAs
 		return out, nil
 	}
-	if g != 0 && len(s.Members(g)) == 1 {
-		out.Warnings = append(out.Warnings, view.MissingSlotWarnings(s, g)...)
-		if plan.WillAwaitStandbys(s, g) {
-			out.Warnings = append(out.Warnings, fmt.Sprintf("group %d takes no shards until it has as many "+
-				"synchronous standbys as the other workers", g))
-		}
-	}
-	if slices.Contains(decide.ListUnprotectedGroups(s), g) {
-		out.Warnings = append(out.Warnings, view.DescribeUnprotectedGroup(s, g))
-	}
+	out.Warnings = append(out.Warnings, listGroupWarnings(s, g)...)
 	id := fsm.NodeID(r.NodeID)
 	out.MovesSessions = hasProxyInMoveMode(s)
 	out.OperatorCertificates = view.ListOperatorCertificates(s, g)
