@@ -248,7 +248,7 @@ func (n *node) wireServices() {
 	n.member.HandleCalls()
 	n.site.HandleCalls()
 	n.http.HandleCalls()
-	routing.HandleCalls(e, n.pg, n.proxy, n.agent.Fault)
+	routing.HandleCalls(e, n.pg, n.proxy, n.agent.Fault, n.agent.IsSuspended)
 	switchover.HandleCalls(e.Router, n.pg, n.postgres.Slots.RequestCopies)
 	leader.WouldSwitch.Handle(e.Router, planner.DryRun)
 	leader.Probe.Handle(e.Router, (&probe.Prober{State: e.State, Listen: e.Config.Listen, PG: n.pg}).Probe)

@@ -56,9 +56,12 @@ func (a proxyAgent) BroadcastCancel(ctx context.Context, key []byte) (bool, erro
 }
 
 // HandleCalls registers the RPCs of the proxies. The proxy p is nil on a node that has none. The function fault returns
-// the result of the local health check.
-func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy, fault func() fsm.Condition) {
+// the result of the local health check, and isSuspended whether the local primary is suspended.
+func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy, fault func() fsm.Condition, isSuspended func() bool) {
 	proxy.CanCommit.Handle(e.Router, func(ctx context.Context, epoch fsm.Epoch) (bool, error) {
+		if isSuspended() { // The server would look slow, and keep its clients until its lease ends.
+			return false, nil
+		}
 		ctx, cancel := context.WithTimeout(ctx, proxy.CanCommit.Timeout/2)
 		defer cancel()
 		s := e.State()
