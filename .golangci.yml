@@ -92,7 +92,6 @@ linters:
           allow:
             - $gostd
             - github.com/hashicorp/
-            - github.com/google/uuid
             - go.etcd.io/bbolt
             - golang.org/x/sync
             - golang.org/x/sys
@@ -190,7 +189,7 @@ linters:
         config:
           list-mode: strict
           files: ["**/internal/config/*.go", "**/internal/config/yamlfile/*.go", "!$test"]
-          allow: [$gostd, matriarch/internal/config/yamlfile$, go.yaml.in/yaml/v3, github.com/google/renameio/v2, github.com/google/uuid, matriarch/fsm$, matriarch/internal/util/durable$, matriarch/internal/util/message$]
+          allow: [$gostd, matriarch/internal/config/yamlfile$, go.yaml.in/yaml/v3, github.com/google/renameio/v2, matriarch/fsm$, matriarch/internal/util/durable$, matriarch/internal/util/message$]
         terminal:
           list-mode: strict
           files: ["**/internal/util/tty/*.go", "**/internal/util/progress/*.go", "!$test"]

@@ -63,7 +63,7 @@ type peer struct {
 // runInBubble runs f in a synctest bubble, with a harness on a simulated network.
 func runInBubble(t *testing.T, f func(t *testing.T, h *harness)) {
 	t.Helper()
-	// In Go 1.26, all timers of a bubble share one context of the race detector, which can crash if two threads run
+	// All timers of a bubble share one context of the race detector, which can crash if two threads run
 	// expired timers at the same moment. The Raft nodes' timers often expire together.
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	synctest.Test(t, func(t *testing.T) {

@@ -12,7 +12,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-readonly GO_MIN_MAJOR=1 GO_MIN_MINOR=26 PG_MIN=14 PG_MAX=18 PG_UNTESTED=19
+readonly GO_MIN_MAJOR=1 GO_MIN_MINOR=27 PG_MIN=14 PG_MAX=18 PG_UNTESTED=19
 readonly PURPOSE=${1:-test}
 export PATH="$PATH:/usr/local/go/bin:/usr/sbin:/sbin"
 
@@ -256,7 +256,7 @@ END
 
 # node-postgres comes from npm, because Debian's package cannot be installed beside other builds of Node.js.
 fetch_node_postgres() {
-  local version=8.16.3 dir=.cache/node-postgres
+  local version=8.23.1 dir=.cache/node-postgres
   [ ! -d "$dir/node_modules/pg" ] || return 0
   say "downloading node-postgres $version into .cache, for the driver tests"
   timeout 120 npm install --silent --ignore-scripts --prefix "$dir" "pg@$version" ||
@@ -306,7 +306,7 @@ install_chromium() {
 
 # Debian has no package of the accessibility checker axe-core. npm only downloads the archive, and runs no script.
 fetch_axe() {
-  local version=4.14.1 checksum=29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c dir
+  local version=4.14.2 checksum=4f9b0b180ddb9182920e95d5ae9cf1c4d55b71b9ceacf1d1cf42b06b13de7e34 dir
   if sha256sum --status -c <<<"$checksum  .cache/axe.min.js" 2>/dev/null; then
     return
   fi

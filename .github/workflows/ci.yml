@@ -24,7 +24,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version: 1.26.x # go.mod names the oldest patch release.
+          go-version: 1.27.x # go.mod names the oldest patch release.
           check-latest: true
       - uses: mamba-org/setup-micromamba@v2 # It provides Podman, Compose and Helm.
       - uses: ./.github/actions/install-citus

@@ -37,7 +37,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version: 1.26.x
+          go-version: 1.27.x
           check-latest: true
       - run: make vuln
 
@@ -61,7 +61,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version: 1.26.x # go.mod names the oldest patch release.
+          go-version: 1.27.x # go.mod names the oldest patch release.
           check-latest: true
       - uses: mamba-org/setup-micromamba@v2 # It provides the old PostgreSQL of the major upgrades.
       - uses: ./.github/actions/install-citus

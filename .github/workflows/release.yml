@@ -30,7 +30,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version: 1.26.x # go.mod names the oldest patch release.
+          go-version: 1.27.x # go.mod names the oldest patch release.
           check-latest: true
           cache: false # A release uses nothing that another run has built.
       - name: Check Go and the dependencies for known vulnerabilities

@@ -2,7 +2,7 @@
 # The base image needs APT, PostgreSQL 14 to 18, and a user postgres with the user and group ID 999.
 # See docs/guide/containers.md.
 ARG BASE_IMAGE=docker.io/citusdata/citus:14.0.0-pg17
-ARG GO_IMAGE=docker.io/library/golang:1.26
+ARG GO_IMAGE=docker.io/library/golang:1.27
 
 FROM ${GO_IMAGE} AS build
 ARG MATRIARCH_VERSION=0.3.0

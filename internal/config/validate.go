@@ -12,8 +12,7 @@ import (
 	"strings"
 	"time"
 	"unicode"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"matriarch/fsm"
 	"matriarch/internal/config/yamlfile"

@@ -6,8 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
@@ -17,7 +16,7 @@ import (
 
 // NewOperation returns the record of a switchover, failover or restart, with a new random ID.
 func NewOperation(kind fsm.OperationKind, by fsm.Author, now time.Time) fsm.Operation {
-	return fsm.Operation{ID: uuid.NewString(), Kind: kind, By: by, At: now.UTC().Truncate(time.Millisecond)}
+	return fsm.Operation{ID: uuid.New().String(), Kind: kind, By: by, At: now.UTC().Truncate(time.Millisecond)}
 }
 
 // ImmediateOperation returns the command for an operation that is not scheduled, as an argument for CheckPreconditions

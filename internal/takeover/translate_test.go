@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"uuid"
 
-	"github.com/google/uuid"
 	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/config"
@@ -71,7 +71,7 @@ func TestTranslateSamples(t *testing.T) {
 			if joinRefusedKeys(got.Findings) != want {
 				t.Errorf("got the refusals %v, want %q", got.Findings.Err(), want)
 			}
-			got.Config.Node.ID = uuid.NewString()
+			got.Config.Node.ID = uuid.New().String()
 			require.NoError(t, got.Config.Complete().Validate())
 		})
 	}

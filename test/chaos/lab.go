@@ -13,8 +13,7 @@ import (
 	"strings"
 	"sync"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
@@ -49,7 +48,7 @@ func (n *node) bootIDFile() string { return filepath.Join(n.dir, "boot_id") }
 
 // changeBootID gives the host a new boot ID, which its services see from their next start on.
 func (n *node) changeBootID() error {
-	return os.WriteFile(n.bootIDFile(), []byte(uuid.NewString()+"\n"), 0o644) //nolint:gosec // as the kernel's file
+	return os.WriteFile(n.bootIDFile(), []byte(uuid.New().String()+"\n"), 0o644) //nolint:gosec // as the kernel's file
 }
 
 // withBootID returns a command line that runs args with the host's own boot ID, if it has one.

@@ -107,7 +107,7 @@ func startPgBouncer(c *cluster.Cluster, program string, n *cluster.Node) *exec.C
 		t.Fatal(err)
 	}
 	tls := filepath.Join(n.Dir, "pg", "tls")
-	port := n.PG()[strings.LastIndexByte(n.PG(), ':')+1:]
+	_, port, _ := strings.CutLast(n.PG(), ":")
 	ini := fmt.Sprintf(`[databases]
 * = host=%[1]s port=%[2]s
 [pgbouncer]

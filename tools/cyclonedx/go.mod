@@ -1,7 +1,7 @@
 // The maker of bills of materials, kept apart from the other tools: their versions clash.
 module matriarch/tools/cyclonedx
 
-go 1.26.0
+go 1.27.0
 
 tool github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod
 

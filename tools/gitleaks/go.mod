@@ -1,7 +1,7 @@
 // The scanner for secrets, kept apart like the maker of packages: its modules are no business of the linters.
 module matriarch/tools/gitleaks
 
-go 1.26.0
+go 1.27.0
 
 tool github.com/zricethezav/gitleaks/v8
 

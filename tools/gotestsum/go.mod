@@ -1,7 +1,7 @@
 // The runner of tests that lists the slowest of them.
 module matriarch/tools/gotestsum
 
-go 1.26
+go 1.27.0
 
 tool gotest.tools/gotestsum
 

@@ -10,8 +10,7 @@ import (
 	"reflect"
 	"slices"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
@@ -95,7 +94,7 @@ func runJobs(
 	ids := map[fsm.GroupID]string{}
 	var commands []fsm.Command
 	for _, g := range o.Groups {
-		ids[g.ID] = uuid.NewString()
+		ids[g.ID] = uuid.New().String()
 		commands = append(commands, begin(g, ids[g.ID]))
 	}
 	if len(commands) > 1 { // No job starts if the job of another group would be refused.

@@ -6,8 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"matriarch/fsm"
 	"matriarch/internal/ops"
@@ -34,7 +33,7 @@ type RestorePlan struct {
 
 // PlanRestore checks the caller's permission, and chooses the backup and the node for each group.
 func PlanRestore(ctx context.Context, r *ops.Runner, st view.Status, o RestoreOptions) (*RestorePlan, error) {
-	begin := fsm.RestoreBegin{ID: uuid.NewString(), By: r.By, All: o.All, Group: o.Group, Name: o.Point, To: o.Time}
+	begin := fsm.RestoreBegin{ID: uuid.New().String(), By: r.By, All: o.All, Group: o.Group, Name: o.Point, To: o.Time}
 	if err := admin.CheckMaySubmit(ctx, r.Client, begin); err != nil {
 		return nil, err
 	}

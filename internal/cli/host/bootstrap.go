@@ -13,8 +13,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"uuid"
 
-	"github.com/google/uuid"
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
@@ -163,7 +163,7 @@ func checkTTL(ttl time.Duration) error {
 
 func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) error {
 	cfg, dir := opts.cfg, statedir.Dir(opts.cfg.StateDir)
-	cfg.Node.ID = uuid.NewString()
+	cfg.Node.ID = uuid.New().String()
 	opts.proxy.applyTo(&cfg.Proxy)
 	m, err := newFirstNode(f, cfg.Complete(), opts)
 	if err != nil {
@@ -268,7 +268,7 @@ type firstNode struct {
 }
 
 func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) (firstNode, error) {
-	clusterID, node := uuid.NewString(), statedir.Member(cfg, fsm.NodeID(cfg.Node.ID))
+	clusterID, node := uuid.New().String(), statedir.Member(cfg, fsm.NodeID(cfg.Node.ID))
 	m := firstNode{
 		id: statedir.Identity{ClusterID: clusterID, Incarnation: 1, NodeID: node.ID, Name: node.Name},
 		secrets: map[string]string{

@@ -14,8 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+	"uuid"
 
-	"github.com/google/uuid"
 	"github.com/urfave/cli/v2"
 
 	"matriarch/consensus"
@@ -414,7 +414,7 @@ func loadPendingJoin(dir statedir.Dir) (pending pendingJoin, err error) {
 	case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR):
 		return pending, fmt.Errorf("could not read the state of the previous join attempt: %w", err)
 	}
-	pending.NodeID, pending.isNew = uuid.NewString(), true
+	pending.NodeID, pending.isNew = uuid.New().String(), true
 	pending.Key, pending.CSR, err = pki.NewKeyAndCSR()
 	if err != nil {
 		return pending, fmt.Errorf("could not generate the node's key: %w", err)

@@ -10,8 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+	"uuid"
 
-	"github.com/google/uuid"
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
@@ -189,7 +189,7 @@ func loadPreparedHost(f *cmdutil.Factory, cfg config.Config) (_ config.Config, r
 // only the peer port is tested.
 func checkTranslatedConfig(ctx context.Context, cfg config.Config) error {
 	full := cfg.Complete()
-	full.Node.ID = uuid.NewString()
+	full.Node.ID = uuid.New().String()
 	if err := full.Validate(); err != nil {
 		return err
 	}
@@ -298,7 +298,7 @@ func bootstrapTakeover(ctx context.Context, f *cmdutil.Factory, h *takeover.Host
 	s.Citus = h.Config.Citus.Enabled
 	s.Databases = nil
 	s.PostgresTLS, s.ClosedByDefault = fsm.LinksOff, false // The present clients keep their access.
-	h.Config.Node.ID = uuid.NewString()
+	h.Config.Node.ID = uuid.New().String()
 	first, err := newFirstNode(f, h.Config.Complete(), opts)
 	if err != nil {
 		return "", err

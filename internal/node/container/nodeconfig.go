@@ -9,8 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
@@ -43,7 +42,7 @@ func buildConfig(e Environment, v Volume) (config.Config, error) {
 	if err != nil {
 		return cfg, err
 	}
-	cfg.Node.ID = uuid.NewString() // A new node needs an ID for validation. Bootstrap and join replace it.
+	cfg.Node.ID = uuid.New().String() // A new node needs an ID for validation. Bootstrap and join replace it.
 	if id, err := v.stateDir().Load(); err == nil {
 		cfg.Node.ID, cfg.Node.Site = string(id.NodeID), string(id.Fixed.Site)
 	} else if !errors.Is(err, statedir.ErrNotMember) {

@@ -203,7 +203,7 @@ func ParseExported(text string, into map[string][][]string) {
 		name, inside, _ := strings.Cut(name, "{")
 		if inside != "" {
 			_, inside, _ = strings.Cut(line, "{")
-			inside = inside[:strings.LastIndex(inside, "}")]
+			inside, _, _ = strings.CutLast(inside, "}")
 		}
 		var labels []string
 		for _, m := range matcher.FindAllStringSubmatch(quoted.ReplaceAllString(inside, `""`), -1) {

@@ -14,7 +14,7 @@ import (
 
 // knownVersion is the release of Go for which the patches were written. After an upgrade of Go, change it, and run
 // TestSeedsReplay in test/sim with many seeds.
-const knownVersion = "go1.26"
+const knownVersion = "go1.27"
 
 var errUnknownRuntime = errors.New("the patches in test/harness/seeded do not fit this Go")
 
@@ -43,7 +43,7 @@ var patches = []patch{
 	// The slot of a map's entry does not depend on its key, which may be an address. A map of more than 896 entries is
 	// still divided into tables by the hash, so the hash function gets a constant key.
 	{"internal/runtime/maps/map.go", "return h >> 7", "return 0"},
-	{"runtime/alg.go", "key[i] = bootstrapRand()", "key[i] = uint64(i+1) * 0x9e3779b97f4a7c15"},
+	{"internal/runtime/maps/runtime_alg.go", "key[i] = bootstrapRand()", "key[i] = uint64(i+1) * 0x9e3779b97f4a7c15"},
 }
 
 // runtimeAddition is a new file of package runtime. Its generator is SplitMix64.
