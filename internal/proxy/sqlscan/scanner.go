@@ -39,6 +39,8 @@ var (
 	plausibleName      = regexp.MustCompile(`^[A-Za-z_][\w$]*(\.[A-Za-z_][\w$]*)+$`)
 	// setWithoutName matches a piece of dynamic SQL that ends, or has a placeholder, before the name of its SET ends.
 	setWithoutName = regexp.MustCompile(`(?i)^set\s+(session\s+)?"?([\w"]*\.[\w".]*)?(%[\dsI]|[{$]|$)`)
+	// setOfUpdate matches what only the SET of an UPDATE can contain.
+	setOfUpdate = regexp.MustCompile(`(?i)^[^=]*=(\s*\$\d|[^']*\swhere\s)`)
 	// formatsWholeName matches a template for format whose first argument is a parameter's whole name.
 	formatsWholeName = regexp.MustCompile(`(?i)^[^%]*set(_config\s*\()?\s*%[sIL]\s*(,|=|to\s)[^;]*;?\s*$`)
 )
@@ -121,6 +123,7 @@ func (s *scanner) scanToken() {
 // scanQuotedText examines a string, which may be data, a name, or a piece of dynamic SQL.
 func (s *scanner) scanQuotedText() {
 	computesName := !s.continuesString() && hasSetWithoutName(s.text)
+	isBareSet := !s.continuesString() && bytes.EqualFold(s.text, []byte("set"))
 	if bytes.Contains(s.text, []byte(".")) || bytes.Contains(s.text, []byte("set_config")) {
 		if s.kind == stringConstant {
 			s.found.Guess(s.text)
@@ -134,7 +137,7 @@ func (s *scanner) scanQuotedText() {
 		s.readToken()
 		computesName = !s.isAt(",")
 	}
-	s.hasComputedName = s.hasComputedName || computesName
+	s.hasComputedName = s.hasComputedName || computesName || isBareSet && s.isAt("|")
 }
 
 // continuesString reports whether the current string is appended to another, like the SET of a dynamic UPDATE.
@@ -145,7 +148,8 @@ func (s *scanner) continuesString() bool {
 
 func hasSetWithoutName(text []byte) bool {
 	for statement := range bytes.SplitSeq(text, []byte(";")) {
-		if startsWith(statement, "set") && setWithoutName.Match(bytes.TrimLeft(statement, whiteSpace)) {
+		if startsWith(statement, "set") && setWithoutName.Match(bytes.TrimLeft(statement, whiteSpace)) &&
+			!setOfUpdate.Match(statement) {
 			return true
 		}
 	}
