@@ -76,8 +76,8 @@ func (f GroupFacts) hasHostConsent(id fsm.NodeID) bool {
 		op != nil && op.To == id && (op.Kind == fsm.Failover || op.Kind == fsm.Switchover && op.Force)
 }
 
-// needsHostConsent reports whether a member may not be elected because it would give wrong results. If that is true of
-// all members, waiting would gain nothing, so none needs consent.
+// needsHostConsent reports whether a member may not be elected because it would give wrong results. Before a primary has
+// recorded its needs, a fault that all members have may be older than the cluster, and so needs no consent.
 func (f GroupFacts) needsHostConsent(n fsm.Node) bool {
 	isBetter := func(other fsm.Node) bool {
 		if r := f.recruitOf(other.ID); r != nil {
@@ -85,7 +85,8 @@ func (f GroupFacts) needsHostConsent(n fsm.Node) bool {
 		}
 		return other.Postgres != "" && MayHaveCommits(other.Report) && !WouldMissort(f.State, other)
 	}
-	return WouldMissort(f.State, n) && !f.hasHostConsent(n.ID) && slices.ContainsFunc(f.Members, isBetter)
+	return WouldMissort(f.State, n) && !f.hasHostConsent(n.ID) &&
+		(len(f.Group.Host.Needs) > 0 || slices.ContainsFunc(f.Members, isBetter))
 }
 
 // explainUnfitCandidate says why the candidate of a switchover or restart may not be elected. Its answer can reveal a

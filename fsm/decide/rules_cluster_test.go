@@ -616,7 +616,14 @@ var clusterExamples = []struct {
 		"GrantLease{To:b",
 	},
 	{
-		"all members have another collation version",
+		"all members have got another collation version",
+		"C338",
+		election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("a", "b", "c"), afterGrace,
+			edit(func(g *fsm.Group) { g.Host.Needs = []fsm.HostNeed{{Kind: fsm.NeedLocale, Name: "en_US.UTF-8"}} })),
+		"RecruitAll",
+	},
+	{
+		"all members have another collation version, and no primary has recorded its needs",
 		"C400",
 		election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("a", "b", "c"), afterGrace),
 		"GrantLease{To:b",

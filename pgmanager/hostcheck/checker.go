@@ -22,7 +22,11 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-const invalidParameterValue = "22023" // an SQLSTATE
+// These are SQLSTATEs.
+const (
+	invalidParameterValue = "22023"
+	undefinedObject       = "42704"
+)
 
 // Checker compares the needs of the catalogs with the host of the running server. It is safe for concurrent use.
 type Checker struct {
@@ -35,7 +39,8 @@ type Checker struct {
 }
 
 // Check returns a condition for each need that the host does not meet. The databases' default collations are compared
-// even without needs. A collation that a standby has not replayed yet counts as met.
+// even without needs. A collation that a standby has not replayed yet counts as met. After an error, there may be more
+// faults than Check returns.
 func (c *Checker) Check(ctx context.Context, needs []fsm.HostNeed) (faults fsm.Conditions, err error) {
 	var dirs directories
 	err = c.Sessions.WithQuietConn(ctx, "check the collations and libraries", func(conn *pgx.Conn) error {
@@ -55,15 +60,19 @@ func (c *Checker) Check(ctx context.Context, needs []fsm.HostNeed) (faults fsm.C
 		if c.isMissing(ctx, dirs, need) {
 			faults.Add(fsm.HostNeedMissing.With(users, need.Kind, need.Name))
 		} else if need.Collation != 0 && need.Version != "" {
-			version, err := c.remember(string(need.Kind)+" "+need.Name, func() (string, error) {
+			version, fetchErr := c.remember(string(need.Kind)+" "+need.Name, func() (string, error) {
 				return c.fetchCollationVersion(ctx, need)
 			})
-			if err == nil && version != need.Version {
+			switch {
+			case errors.Is(fetchErr, pgx.ErrNoRows) || pgxutil.State(fetchErr) == undefinedObject:
+			case fetchErr != nil:
+				err = cmp.Or(err, fetchErr)
+			case version != need.Version:
 				faults.Add(fsm.CollationMismatch.With(users, coded.AsFormer(need.Version), version))
 			}
 		}
 	}
-	return faults, ctx.Err()
+	return faults, cmp.Or(err, ctx.Err())
 }
 
 // checkDefaultCollations compares the version that PostgreSQL records for each database from version 15 on.

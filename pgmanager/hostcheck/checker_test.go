@@ -79,6 +79,22 @@ func TestOnlyCollationsInUseAreCompared(t *testing.T) {
 	}
 }
 
+func TestCollationThatCannotBeCheckedIsAnError(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE DATABASE shop")
+	shop := pgtest.Value[uint32](p, "SELECT oid FROM pg_database WHERE datname = 'shop'")
+	check := func(database uint32) error {
+		need := fsm.HostNeed{Kind: fsm.NeedICULocale, Name: "de", Version: "1", Database: database, Collation: 99999}
+		faults, err := (&hostcheck.Checker{Sessions: p.Sessions}).Check(p.Ctx(), []fsm.HostNeed{need})
+		require.Empty(t, faults)
+		return err
+	}
+	require.NoError(t, check(shop), "a standby may not have replayed the collation")
+	require.NoError(t, check(99999), "a standby may not have replayed the database")
+	p.SQL("ALTER DATABASE shop ALLOW_CONNECTIONS false")
+	require.ErrorContains(t, check(shop), "could not check a collation")
+}
+
 func TestPollEntersOnlyChangedDatabases(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE DATABASE shop")

@@ -22,6 +22,10 @@ SELECT 'locale', name, CASE WHEN name = datcollate AND j ->> 'datlocprovider' = 
   THEN coalesce(j ->> 'datcollversion', '') ELSE '' END, 0, 'default locale'
 FROM db, unnest(ARRAY[datcollate::text, datctype::text]) name WHERE name NOT IN ('C', 'POSIX')
 UNION
+SELECT 'ICU locale', coalesce(j ->> 'datlocale', j ->> 'daticulocale'), coalesce(j ->> 'datcollversion', ''), 0,
+  'default locale'
+FROM db WHERE j ->> 'datlocprovider' = 'i'
+UNION
 SELECT 'library', probin, '', 0, coalesce((
   SELECT 'extension ' || extname FROM pg_depend JOIN pg_extension e ON e.oid = refobjid
   WHERE (classid, objid, deptype) = (p.tableoid, p.oid, 'e')), 'function ' || proname)

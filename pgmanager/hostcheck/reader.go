@@ -81,6 +81,11 @@ func (r *Reader) Poll(ctx context.Context, now time.Time) (Reading, error) {
 		reading.IsCurrent = reading.IsCurrent && !db.isStale()
 		err = errors.Join(err, db.err)
 	}
+	if count := len(reading.Needs); count > fsm.MaxHostNeeds {
+		reading.Needs = reading.Needs[:fsm.MaxHostNeeds]
+		err = errors.Join(err, fmt.Errorf("the databases need %d locales and files, but only %d are checked", count,
+			fsm.MaxHostNeeds))
+	}
 	return reading, err
 }
 
@@ -170,7 +175,7 @@ func configureForCatalogs(cfg *pgx.ConnConfig) {
 	cfg.DefaultQueryExecMode = pgx.QueryExecModeExec
 }
 
-// mergeNeeds returns each distinct need once, with all its users. The limit drops files before locales.
+// mergeNeeds returns each distinct need once, with all its users. Locales come before files.
 func mergeNeeds(all []*database) (merged []fsm.HostNeed) {
 	type key struct {
 		isFile, isDefault   bool
@@ -191,5 +196,5 @@ func mergeNeeds(all []*database) (merged []fsm.HostNeed) {
 		need.Users = message.List(users[k])
 		merged = append(merged, need)
 	}
-	return merged[:min(len(merged), fsm.MaxHostNeeds)]
+	return merged
 }

@@ -39,14 +39,15 @@ type HostKeeper struct {
 	checker *hostcheck.Checker
 
 	observed atomic.Pointer[hostObservation] // nil while the server does not answer
-	faults   atomic.Pointer[fsm.Conditions]  // the result of the last successful check
+	faults   atomic.Pointer[fsm.Conditions]  // the result of the last check
 
 	// Only Run uses the remaining fields.
 	previous  hostObservation
 	writtenAt time.Time // when the server or its WAL position last changed
 	reading   hostcheck.Reading
 	readErr   error
-	checked   []fsm.HostNeed // the needs of the last successful check
+	checkErr  error
+	checked   []fsm.HostNeed // the needs of the last check
 	checkedAt time.Time      // zero if the running server has not been checked
 }
 
@@ -112,26 +113,35 @@ func (k *HostKeeper) update(ctx context.Context, seen hostObservation, now time.
 	if k.reading.IsComplete {
 		needs = k.reading.Needs
 	}
-	mayHaveChanged := k.writtenAt.After(k.checkedAt) || len(k.Faults()) > 0
+	mayHaveChanged := k.writtenAt.After(k.checkedAt) || len(k.Faults()) > 0 || k.checkErr != nil
 	age := now.Sub(k.checkedAt)
 	if !slices.Equal(needs, k.checked) || age > maxHostCheckAge || mayHaveChanged && age > hostRecheckAfter {
-		faults, err := k.checker.Check(ctx, needs)
-		if err != nil {
-			return err
-		}
+		var faults fsm.Conditions
+		faults, k.checkErr = k.check(ctx, needs)
 		k.faults.Store(&faults)
 		k.checked, k.checkedAt = needs, now
 	}
 	record := fsm.HostNeedsObserved{Group: g.ID, Epoch: seen.openIn}
 	record.Host = fsm.HostNeeds{Needs: needs, PrimaryFaults: k.Faults()}
 	if !mayRecord || !record.Changes(g) {
-		return k.readErr
+		return errors.Join(k.readErr, k.checkErr)
 	}
 	res, err := k.submit(ctx, record)
 	if err == nil {
 		err = res.Err()
 	}
-	return errors.Join(k.readErr, err)
+	return errors.Join(k.readErr, k.checkErr, err)
+}
+
+// check returns the needs that the host does not meet. A check that fails keeps the faults that were known before.
+func (k *HostKeeper) check(ctx context.Context, needs []fsm.HostNeed) (fsm.Conditions, error) {
+	faults, err := k.checker.Check(ctx, needs)
+	for _, known := range k.Faults() {
+		if err != nil && !slices.Contains(faults, known) {
+			faults.Add(known)
+		}
+	}
+	return faults, err
 }
 
 // checkForElection returns the host's worst fault for the newest needs in the cluster state. If the check fails, the
@@ -141,10 +151,6 @@ func (k *HostKeeper) checkForElection(ctx context.Context) fsm.Condition {
 	defer cancel()
 	s := k.state()
 	n := s.Nodes[k.self]
-	faults, err := k.checker.Check(ctx, s.Groups[n.Group].Host.Needs)
-	if err != nil {
-		faults.Add(k.Faults()...)
-	}
-	n.Report.Conditions = faults
+	n.Report.Conditions, _ = k.check(ctx, s.Groups[n.Group].Host.Needs)
 	return decide.WorstHostFault(s, n)
 }
