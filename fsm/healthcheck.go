@@ -21,6 +21,10 @@ type ServerActivity struct {
 	IsWaitingForDisk  bool   // A process of the server waits for a disk.
 	IsCheckingWALDisk bool   // The check of the file systems is flushing a block beside the WAL.
 	IsWaitingForLock  bool   // The health check waits for another session's lock.
+
+	PostmasterWakeups          uint64 // grows when the postmaster handles an event, such as a new connection
+	IsPostmasterRunnable       bool
+	IsPostmasterWaitingForDisk bool
 }
 
 // Disk is the result of checking one file system.

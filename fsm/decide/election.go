@@ -267,7 +267,7 @@ func (f GroupFacts) standsInForHolder(candidate Recruit, behind []fsm.NodeID) bo
 	g := f.Group
 	return g.Shutdown == nil && !g.Sync.Unknown && slices.Contains(nodesOf(f.QuorumRecruits), g.LastHolder) &&
 		hasElectedWAL(g, fsm.WALPosition{Timeline: candidate.Timeline, Epoch: candidate.Lineage, LSN: candidate.LSN}) &&
-		f.explainShortfall(append(behind, g.LastHolder)).IsZero()
+		intersectsAllSets(g, append(behind, g.LastHolder))
 }
 
 // hasElectedWAL reports whether the last lease holder was promoted, and WAL that ends at the given position contains

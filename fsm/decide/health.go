@@ -16,7 +16,7 @@ type HealthSigns struct {
 	Hangs          bool            // A health check makes no progress. Check.Connected says in which step.
 	Check          fsm.HealthCheck // Check is the latest health check. The zero value is a success.
 	DisksHang      bool            // The file systems do not answer.
-	Disks          []fsm.Disk      // Disks are the file systems of the data directory and the WAL.
+	Disks          []fsm.Disk      // Disks are the file systems of the data, the tablespaces and the WAL.
 }
 
 // StillAcceptsWrites reports whether a primary with this fault still accepts writes, so that a switchover can replace

@@ -24,6 +24,13 @@ func intersectsEveryQuorum(set fsm.SyncSet, nodes []fsm.NodeID) bool {
 	return have >= len(set.S)-set.K+1
 }
 
+// intersectsAllSets applies intersectsEveryQuorum to every set that an election must satisfy.
+func intersectsAllSets(g fsm.Group, nodes []fsm.NodeID) bool {
+	sets, _ := activeSyncSets(g)
+	isMissed := func(set fsm.SyncSet) bool { return !intersectsEveryQuorum(set, nodes) }
+	return len(sets) > 0 && !slices.ContainsFunc(sets, isMissed)
+}
+
 // CheckElectionQuorum reports whether every acknowledged commit is on at least one of the nodes that have answered in
 // an election (the argument recruited). If not, the reason says which nodes are missing. The state is used only for
 // their names.
@@ -61,6 +68,16 @@ func CheckElectionQuorum(
 		}
 	}
 	return hasShutdownCheckpoint || len(sets) > 0, fsm.Reason{}
+}
+
+// CanSurvivorsElect predicts CheckElectionQuorum from the reports of the members that would take part in an election.
+func CanSurvivorsElect(s *fsm.State, g fsm.Group, survivors []fsm.NodeID) (bool, fsm.Reason) {
+	hasShutdownCheckpoint := g.Shutdown != nil && slices.ContainsFunc(survivors, func(id fsm.NodeID) bool {
+		wroteIt := func(grant fsm.Grant) bool { return grant.Epoch == g.Shutdown.Epoch && grant.Holder == id }
+		end := s.Nodes[id].Report.Flushed
+		return slices.ContainsFunc(g.Grants, wroteIt) || g.Shutdown.IsContainedIn(end.Timeline, end.Epoch, end.LSN)
+	})
+	return CheckElectionQuorum(s, g, s.MemberIDs(g.ID), survivors, hasShutdownCheckpoint)
 }
 
 // lastWriter returns the last node that was promoted, which has every acknowledged commit. A later lease holder has not

@@ -111,6 +111,17 @@ func shutDownAt(at fsm.LSN) func(*GroupView) {
 	})
 }
 
+// succeeds makes node a the unpromoted successor of a member that has shut down cleanly.
+func succeeds(former fsm.NodeID) func(*GroupView) {
+	return edit(func(g *fsm.Group) {
+		g.Epoch, g.Lease.Epoch = ep(2), ep(2)
+		g.Grants = []fsm.Grant{{Epoch: ep(1), Holder: former, Timeline: 2}, {Epoch: ep(2), Holder: "a"}}
+		g.Shutdown = &fsm.CleanShutdown{
+			Epoch: ep(1), Timeline: 2, LSN: 100, SyncSets: []fsm.SyncSet{fsm.NewSyncSet(1, "a", "c")},
+		}
+	})
+}
+
 // silent sets the time since node a's last keepalive.
 func silent(ago time.Duration) func(*GroupView) {
 	return func(v *GroupView) { v.SinceKeepalive["a"] = ago }
@@ -281,6 +292,10 @@ var clusterExamples = []struct {
 		func(v *GroupView) { v.ReadLeaseLeft = time.Second }), "RecruitAll"},
 	{"no agent is left to end the read lease", "C400", election(answersUnderLease("o-ia", rec("b", 300), rec("c", 300)),
 		func(v *GroupView) { v.ReadLeaseLeft, v.HolderAgentDied = time.Second, true }), "GrantLease"},
+	{
+		"the candidate of a switchover is lost during its promotion",
+		"C130", election(held, silent(4*time.Second), probes(true, true), succeeds("b")), "RevokeLease",
+	},
 	{"port closed", "C130", election(held, silent(ProbeAfter), probes(true, true), closedPort), "RevokeLease"},
 	{"paused for 2 s", "C135", election(held, silent(3*time.Second), probes(true, true)), "ProbeHolder"},
 	{"paused while its agent is down", "C135", election(held, silent(9*time.Second), probes(true, true),

@@ -100,7 +100,7 @@ func (f GroupFacts) canReplaceCutOffHolder(standbys []fsm.NodeID) bool {
 		return hasElectedWAL(f.Group, end)
 	}
 	if slices.ContainsFunc(standbys, canStandIn) {
-		standbys = append(slices.Clone(standbys), f.Group.Lease.Holder)
+		return intersectsAllSets(f.Group, append(slices.Clone(standbys), f.Group.Lease.Holder))
 	}
 	return f.explainShortfall(standbys).IsZero()
 }

@@ -230,14 +230,15 @@ func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 // explainShortfall says why the given standbys could not prove, without the primary, which of them has every
 // acknowledged commit. The result is zero if they could. The primary then cannot commit without them either.
 func (f GroupFacts) explainShortfall(standbys []fsm.NodeID) fsm.Reason {
-	sets, _ := activeSyncSets(f.Group)
-	for _, set := range sets {
-		if !intersectsEveryQuorum(set, standbys) {
-			return becausef("too few standbys are up: %s", explainMissingStandbys(f.State, set, standbys))
-		}
-	}
-	if len(sets) == 0 {
+	if len(f.Group.Sync.Sets) == 0 {
 		return becausef("no standby is synchronous")
+	}
+	canElect, missing := CanSurvivorsElect(f.State, f.Group, standbys)
+	if newest := f.Group.Sync.Target(); canElect && !intersectsEveryQuorum(newest, standbys) {
+		canElect, missing = false, explainMissingStandbys(f.State, newest, standbys) // The others could grant a read lease.
+	}
+	if !canElect {
+		return becausef("too few standbys are up: %s", missing)
 	}
 	return fsm.Reason{}
 }

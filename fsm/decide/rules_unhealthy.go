@@ -129,7 +129,7 @@ func (f GroupFacts) replacementObstacle() fsm.Reason {
 	case !StillAcceptsWrites(f.holderFault()):
 		isDown := func(id fsm.NodeID) bool { return f.State.Nodes[id].Report.Role != fsm.RoleStandby }
 		standbys := slices.DeleteFunc(f.liveStandbys(), isDown)
-		if slices.Contains(standbys, lastWriter(f.Group)) { // The holder has not finished its promotion.
+		if canElect, _ := CanSurvivorsElect(f.State, f.Group, standbys); canElect {
 			return fsm.Reason{}
 		}
 		return f.explainShortfall(standbys)

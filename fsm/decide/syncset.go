@@ -92,8 +92,9 @@ func (f Facts) targetSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 			f.Group.Replication()), true
 	}
 	waits := f.countUsableStandbys(target.S) < min(target.K, f.minStandbys())
-	if !waits && (f.Group.Sync.IsJoint() || !f.Group.IsSyncEstablished()) {
-		return fsm.SyncSet{}, fsm.Reason{}, false
+	isChanging := f.Group.Sync.IsJoint() || !f.Group.IsSyncEstablished()
+	if !waits && isChanging && !f.waitsForSlowStandby(target) {
+		return fsm.SyncSet{}, fsm.Reason{}, false // Another standby would restart a change that is about to end.
 	}
 	for _, s := range f.PG.Senders {
 		n, member := f.State.Nodes[s.Node]
@@ -104,6 +105,17 @@ func (f Facts) targetSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 		}
 	}
 	return fsm.SyncSet{}, fsm.Reason{}, false
+}
+
+// waitsForSlowStandby reports whether commits under a set need a standby that is connected, but has been behind for some
+// time.
+func (f Facts) waitsForSlowStandby(set fsm.SyncSet) bool {
+	isSlow := func(id fsm.NodeID) bool {
+		s := f.senderOf(id)
+		return s.CatchingUp || s.Streaming && s.BehindFor >= maxJoinDelay
+	}
+	others := slices.DeleteFunc(slices.Clone(set.S), isSlow)
+	return len(others) < min(set.K, len(set.S))
 }
 
 // commitsMayNotWait reports whether commits may still return without waiting, although the newest synchronous standby

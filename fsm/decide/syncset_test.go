@@ -46,6 +46,10 @@ func TestNextSyncChange(t *testing.T) {
 	maxLag := group(func(g *fsm.Group) { g.SyncLag = 100 })
 	onlyB := group(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "b")} })
 	strict := group(func(g *fsm.Group) { g.Strict = true })
+	leavingC := group(func(g *fsm.Group) {
+		g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c"), fsm.NewSyncSet(1, "b")}
+	})
+	slowB := func(v *View) { v.PG.Senders[0].BehindFor = maxJoinDelay }
 	for _, tc := range []struct {
 		name string
 		edit func(*View)
@@ -73,6 +77,8 @@ func TestNextSyncChange(t *testing.T) {
 			g.SyncCount, g.SyncLag = 2, 100
 			g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c"), fsm.NewSyncSet(1, "b", "c")}
 		}), lags("c", 101)), "1 [b]"},
+		{"no standby enters during a change that is about to end", leavingC, ""},
+		{"a fast standby enters during a change that waits for a slow one", combine(leavingC, slowB), "1 [b c]"},
 		{"mode off removes all standbys", group(func(g *fsm.Group) { g.Mode = fsm.Off }), "0 []"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -50,11 +50,11 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 	case decide.RepairRoles:
 		return job{fsm.StateRepairingRoles, priorityFence, noTimeout, bind(a.stopper.repairRoles, t, x.Epoch)}
 	case decide.StepDown:
-		checkpointLimit := decide.RestartCheckpointLimit
+		checkpointLimit, senders := decide.RestartCheckpointLimit, walSenders{consumers: a.observed.ConsumerPIDs}
 		if t.Group.Op != nil && t.Group.Op.Kind == fsm.Switchover {
-			checkpointLimit = decide.SwitchoverCheckpointLimit
+			checkpointLimit, senders.candidate = decide.SwitchoverCheckpointLimit, a.observed.SenderPIDs[t.Group.Op.To]
 		}
-		run := bind(a.stopper.stepDown, a.observed.ConsumerPIDs, checkpointLimit)
+		run := bind(a.stopper.stepDown, senders, checkpointLimit)
 		return job{fsm.StateSteppingDown, priorityRoutine, slowActionTimeout, run}
 	case decide.StartPG:
 		return newShortJob(fsm.StateStarting, bind1(a.starter.start, t))

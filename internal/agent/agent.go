@@ -268,7 +268,7 @@ func (a *Agent) shutDown(ctx context.Context) error {
 		}
 	}
 	if a.sentinel.status().Primary && g.Sync.Target().K > 0 && !g.IsPaused() {
-		return a.stopper.stepDown(ctx, a.observed.ConsumerPIDs, decide.RestartCheckpointLimit)
+		return a.stopper.stepDown(ctx, walSenders{consumers: a.observed.ConsumerPIDs}, decide.RestartCheckpointLimit)
 	}
 	if a.sentinel.status().Primary { // The sentinel would end a shutdown checkpoint that outlasts the lease.
 		var renewals sync.WaitGroup

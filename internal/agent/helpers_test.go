@@ -309,6 +309,16 @@ func (p fakePostgres) PreparePromotion(ctx context.Context, _ Topology) error {
 
 func (p fakePostgres) WritesShutdownCheckpoint(context.Context) bool { return p.checkpointing }
 
+// CountWakeups lets the process with the PID busySender work all the time.
+func (p fakePostgres) CountWakeups(pid int) uint64 {
+	if pid != busySender {
+		return 1
+	}
+	return uint64(time.Now().UnixNano())
+}
+
+const busySender = 77
+
 func (p fakePostgres) ListBackends() []int {
 	if p.listBackends == nil {
 		return nil

@@ -163,6 +163,8 @@ type ShutdownReader interface {
 	WritesShutdownCheckpoint(ctx context.Context) bool
 	// ListBackends returns the PIDs of the processes that must exit before the shutdown checkpoint can begin.
 	ListBackends() []int
+	// CountWakeups returns a number that changes while a process works, or 0 if the process does not exist.
+	CountWakeups(pid int) uint64
 }
 
 // The methods of Sentinel return these errors.

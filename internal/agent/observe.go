@@ -24,6 +24,10 @@ type Observation struct {
 
 	// ConsumerPIDs lists a primary's walsenders that serve no member, such as those of logical replication.
 	ConsumerPIDs []int
+	// SenderPIDs has the walsender of each member that is connected to a primary.
+	SenderPIDs map[fsm.NodeID]int
+	// IsReceiverHung means that a standby's walreceiver waits neither for WAL nor for a disk that works.
+	IsReceiverHung bool
 	// OldestWaitingCommit is an opaque ID of the oldest transaction that waits for a standby, or empty.
 	OldestWaitingCommit string
 	// FalseStandby is set once for each finding that a primary has counted a client that is no member as synchronous.

@@ -90,7 +90,9 @@ func clientTarget(v decide.View, g fsm.Group, r fsm.Report) health.ClientTarget 
 func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	found := slices.Clone(a.observed.Conditions)
 	found.Add(v.Sentinel.Watchdog, a.releaser.promotionObstacle())
-	if !found.Has(fsm.DiskSlow) {
+	if a.observed.IsReceiverHung { // The primary keeps waiting for a standby that reports a slow disk.
+		found = slices.DeleteFunc(found, func(c fsm.Condition) bool { return c.Is(fsm.DiskSlow) })
+	} else if !found.Has(fsm.DiskSlow) {
 		found.Add(a.health.Slowness())
 	}
 	found.Add(a.clients.ListFailingDatabases()...)

@@ -106,10 +106,15 @@ func (s *stopper) killAll(ctx context.Context) error {
 		s.sentinel.KillAndReplace(ctx))
 }
 
-// stepDown shuts a primary down cleanly, so that its standbys receive all WAL up to the shutdown checkpoint. The
-// argument consumers lists the walsenders that serve no member. A shutdown that still advances gets
-// checkpointLimit in addition to fastShutdownTimeout.
-func (s *stopper) stepDown(ctx context.Context, consumers []int, checkpointLimit time.Duration) error {
+// walSenders has the PIDs of the walsenders that a planned shutdown treats differently from the others.
+type walSenders struct {
+	consumers []int // These serve no member.
+	candidate int   // This one serves the candidate of a switchover. It is 0 in other shutdowns.
+}
+
+// stepDown shuts a primary down cleanly, so that its standbys receive all WAL up to the shutdown checkpoint. A shutdown
+// that still advances gets checkpointLimit in addition to fastShutdownTimeout.
+func (s *stopper) stepDown(ctx context.Context, senders walSenders, checkpointLimit time.Duration) error {
 	hookCtx, cancelHook := context.WithTimeout(ctx, beforeStopHookTimeout)
 	s.runBeforeStopHook(hookCtx)
 	cancelHook()
@@ -120,9 +125,9 @@ func (s *stopper) stepDown(ctx context.Context, consumers []int, checkpointLimit
 	}
 	sendersCtx, cancelSenders := context.WithCancel(ctx)
 	defer cancelSenders()
-	go s.terminateSlowConsumers(sendersCtx, consumers)
+	go s.terminateSlowConsumers(sendersCtx, senders.consumers)
 	backends := &backendWatch{list: s.pg.ListBackends}
-	go s.terminateSlowSenders(sendersCtx, backends)
+	go s.terminateSlowSenders(sendersCtx, backends, senders.candidate)
 	fastCtx, cancel := context.WithTimeout(ctx, fastShutdownTimeout+s.linkGrace())
 	defer cancel()
 	if err := s.stop(fastCtx, false); err == nil || fastCtx.Err() == nil || ctx.Err() != nil {
@@ -146,6 +151,8 @@ type backendWatch struct {
 	list     func() []int
 	left     map[int]bool // nil until the first poll
 	lastExit atomic.Pointer[time.Time]
+	// isSending means that the shutdown waits for a candidate that is still receiving the last WAL.
+	isSending atomic.Bool
 }
 
 // poll reports whether backends are left, or were at the previous poll. It ignores the processes that have started
@@ -176,7 +183,7 @@ func (w *backendWatch) hasSeenRecentExit() bool {
 func (s *stopper) awaitCleanShutdown(ctx context.Context, backends *backendWatch, limit time.Duration) bool {
 	silence := s.control.SinceLeaderContact()
 	hasLeader := silence >= 0 && silence < decide.AliveWithin
-	if hasLeader && !backends.hasSeenRecentExit() && !s.pg.WritesShutdownCheckpoint(ctx) {
+	if hasLeader && !backends.hasSeenRecentExit() && !backends.isSending.Load() && !s.pg.WritesShutdownCheckpoint(ctx) {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -199,7 +206,7 @@ func (s *stopper) terminateSlowConsumers(ctx context.Context, pids []int) {
 // terminateSlowSenders terminates the walsenders that delay a shutdown. It first waits for the shutdown checkpoint,
 // which is slow on a busy host. If the standbys missed the checkpoint record, the former primary would have to be
 // rewound.
-func (s *stopper) terminateSlowSenders(ctx context.Context, backends *backendWatch) {
+func (s *stopper) terminateSlowSenders(ctx context.Context, backends *backendWatch, candidate int) {
 	deadline := time.Now().Add(senderTimeout + s.linkGrace())
 	isWriting := false // No walsender blocks a checkpoint that has begun.
 	for (isWriting || time.Now().Before(deadline)) && poll.Sleep(ctx, shutdownPollInterval) {
@@ -209,7 +216,9 @@ func (s *stopper) terminateSlowSenders(ctx context.Context, backends *backendWat
 		}
 		isWriting = !time.Now().Before(deadline) && s.pg.WritesShutdownCheckpoint(ctx)
 		if _, _, isWritten, err := s.pg.ReadShutdownState(ctx); err == nil && isWritten {
-			poll.Sleep(ctx, senderGrace+s.linkGrace())
+			backends.isSending.Store(candidate != 0)
+			s.awaitLastWAL(ctx, candidate)
+			backends.isSending.Store(false)
 			break
 		}
 	}
@@ -218,6 +227,20 @@ func (s *stopper) terminateSlowSenders(ctx context.Context, backends *backendWat
 	}
 	if err := s.terminateWALSenders(ctx); err != nil && ctx.Err() == nil {
 		s.log.Warn("could not terminate the walsenders that delay the shutdown", "error", err)
+	}
+}
+
+// awaitLastWAL gives the standbys time to confirm the shutdown checkpoint. It waits for as long as the candidate's
+// walsender works, because the shutdown has ended a WAL segment, and all of that segment precedes the checkpoint.
+func (s *stopper) awaitLastWAL(ctx context.Context, candidate int) {
+	for grace := senderGrace + s.linkGrace(); ; grace = senderGrace {
+		before := s.pg.CountWakeups(candidate)
+		if !poll.Sleep(ctx, grace) {
+			return
+		}
+		if now := s.pg.CountWakeups(candidate); now == 0 || now == before {
+			return
+		}
 	}
 }
 

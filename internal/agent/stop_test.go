@@ -75,7 +75,7 @@ func TestStepDown(t *testing.T) {
 	demote := func(b *fixture) {
 		b.update(func() {
 			b.updateGroup(func(g *fsm.Group) {
-				g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote, Epoch: epochN(1)}
+				g.Op = &fsm.Operation{Kind: fsm.Switchover, To: "b", Phase: fsm.Demote, Epoch: epochN(1)}
 			})
 		})
 	}
@@ -126,6 +126,18 @@ func TestStepDown(t *testing.T) {
 			if b.count("end") != 1 {
 				b.t.Errorf("calls %v", b.calls)
 			}
+		})
+	})
+	t.Run("delayed by a distant candidate that still receives WAL", func(t *testing.T) {
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
+			b.obs.SenderPIDs = map[fsm.NodeID]int{"b": busySender}
+			b.stoppedCleanly, b.hooks["stop"] = true, hang
+		}, func(b *fixture) {
+			demote(b)
+			time.Sleep(fastShutdownTimeout + time.Second)
+			require.Zero(t, b.count("end"))
+			b.assertOrder("stop immediate=false", "stop immediate=false")
 		})
 	})
 	t.Run("delayed by the link in a site switchover", func(t *testing.T) {

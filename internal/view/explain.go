@@ -94,13 +94,12 @@ func DescribeTakeover(st Status, g fsm.Group) string {
 // isFailoverImpossible reports whether too few of the group's standbys are alive to elect a new primary. It returns
 // false unless st is the Raft leader's status, because only the leader receives every node's keepalives.
 func isFailoverImpossible(st Status, g fsm.Group) bool {
-	var all, alive []fsm.NodeID
+	var alive []fsm.NodeID
 	for _, n := range st.State.Members(g.ID) {
-		all = append(all, n.ID)
 		if ago, ok := st.SinceKeepalive[n.ID]; ok && ago < decide.AliveWithin && n.ID != g.LastHolder {
 			alive = append(alive, n.ID)
 		}
 	}
-	enough, _ := decide.CheckElectionQuorum(st.State, g, all, alive, false)
+	enough, _ := decide.CanSurvivorsElect(st.State, g, alive)
 	return st.Raft.Leads && (len(alive) == 0 || g.Mode != fsm.Off && !enough)
 }

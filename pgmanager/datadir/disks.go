@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -12,52 +13,69 @@ import (
 	"matriarch/internal/util/durable"
 )
 
-// Disks returns the free space and the health of the file systems that hold the data directory and pg_wal. It skips a
-// missing directory, and may block if a disk hangs.
-func (d *Dir) Disks() (out []fsm.Disk) {
+// Disks returns the free space and the health of each file system that holds a tablespace, the data directory or pg_wal.
+// That of pg_wal is the last. Disks skips a missing directory, and may block if a disk hangs.
+func (d *Dir) Disks() []fsm.Disk { return d.examineDisks(false) }
+
+// examineDisks implements Disks. If writes is set, it also writes to each file system but that of pg_wal.
+func (d *Dir) examineDisks(writes bool) (out []fsm.Disk) {
 	_ = d.Host.Account.Do(func() error { // The function never fails.
-		var before unix.Fsid
-		d.dataDisk.Store(uint64(blockdev.Find(d.Host.DataDir)))
-		d.walDisk.Store(uint64(blockdev.Find(d.Host.WALPath())))
+		data, wal := blockdev.Find(d.Host.DataDir), blockdev.Find(d.Host.WALPath())
+		d.dataDisk.Store(uint64(data))
+		d.walDisk.Store(uint64(wal))
 		defer d.checkedDisk.Store(0)
-		for _, path := range []string{d.Host.DataDir, d.Host.WALPath()} {
-			d.checkedDisk.Store(uint64(blockdev.Find(path)))
-			var fs unix.Statfs_t
-			err := unix.Statfs(path, &fs)
-			switch {
-			case errors.Is(err, os.ErrNotExist):
-				continue
-			case err != nil:
-				out = append(out, fsm.Disk{Path: path, Inodes: -1, Errno: ErrnoName(err)})
-				continue
-			case len(out) > 0 && fs.Fsid == before:
-				continue
+		examine := func(path string, device blockdev.Device) {
+			d.checkedDisk.Store(uint64(device))
+			if disk, exists := examineDisk(path, writes && device != wal); exists {
+				out = append(out, disk)
 			}
-			before = fs.Fsid
-			usage := fsm.Disk{
-				Path: path, Free: int64(fs.Bavail) * fs.Frsize, Inodes: -1, ReadOnly: fs.Flags&unix.ST_RDONLY != 0,
+		}
+		seen := map[blockdev.Device]bool{data: true, wal: true}
+		tablespaces, _ := os.ReadDir(d.Host.DataPath("pg_tblspc")) // The check of the data directory finds the cause.
+		for _, link := range tablespaces {
+			path := d.Host.DataPath("pg_tblspc", link.Name())
+			if device := blockdev.Find(path); !seen[device] {
+				seen[device] = true
+				examine(path, device)
 			}
-			if fs.Files > 0 {
-				usage.Inodes = int64(fs.Ffree)
-			}
-			// A sync writes nothing new, but detects a file system that has stopped writing after an error.
-			// Some file systems cannot sync a directory.
-			if err := durable.SyncDir(path); err != nil && !errors.Is(err, unix.EINVAL) {
-				usage.Errno = ErrnoName(err)
-			}
-			out = append(out, usage)
+		}
+		examine(d.Host.DataDir, data)
+		if wal != data {
+			examine(d.Host.WALPath(), wal)
 		}
 		return nil
 	})
 	return out
 }
 
+// examineDisk checks the file system of a directory. If writes is set, it changes the directory's modification time,
+// which waits for a frozen file system, and leaves no file behind.
+func examineDisk(dir string, writes bool) (_ fsm.Disk, exists bool) {
+	var fs unix.Statfs_t
+	if err := unix.Statfs(dir, &fs); err != nil {
+		return fsm.Disk{Path: dir, Inodes: -1, Errno: ErrnoName(err)}, !errors.Is(err, os.ErrNotExist)
+	}
+	disk := fsm.Disk{Path: dir, Free: int64(fs.Bavail) * fs.Frsize, Inodes: -1, ReadOnly: fs.Flags&unix.ST_RDONLY != 0}
+	if fs.Files > 0 {
+		disk.Inodes = int64(fs.Ffree)
+	}
+	if writes {
+		_ = os.Chtimes(dir, time.Time{}, time.Now()) // The sync reports a fault of the disk.
+	}
+	// A sync also detects a file system that has stopped writing after an error. Some cannot sync a directory.
+	if err := durable.SyncDir(dir); err != nil && !errors.Is(err, unix.EINVAL) {
+		disk.Errno = ErrnoName(err)
+	}
+	return disk, true
+}
+
 // testFile is the file in pg_wal that CheckDisks overwrites. Its dot hides it from pg_ls_waldir.
 const testFile = ".matriarch-disk-check"
 
-// CheckDisks is like Disks. If writes is set, it also flushes one block to the disk of pg_wal, as a commit would.
+// CheckDisks is like Disks. If writes is set, it also writes to each file system. To that of pg_wal it flushes one
+// block, as a commit would.
 func (d *Dir) CheckDisks(writes bool) []fsm.Disk {
-	disks := d.Disks()
+	disks := d.examineDisks(writes)
 	if !writes || len(disks) == 0 {
 		return disks
 	}

@@ -15,6 +15,7 @@ type Process struct {
 	PID int
 	// IsWaitingForDisk means that the process is in an uninterruptible sleep, which ps shows as state D.
 	IsWaitingForDisk bool
+	IsRunnable       bool // The process runs, or waits for a processor.
 
 	parent    int
 	startTime uint64 // in clock ticks since the boot
@@ -28,7 +29,7 @@ func ReadProcess(pid int) (Process, bool) {
 	if len(fields) <= startTime || fields[state] == "Z" || fields[state] == "X" {
 		return Process{}, false
 	}
-	p := Process{PID: pid, IsWaitingForDisk: fields[state] == "D"}
+	p := Process{PID: pid, IsWaitingForDisk: fields[state] == "D", IsRunnable: fields[state] == "R"}
 	p.parent, _ = strconv.Atoi(fields[parent])
 	p.startTime, _ = strconv.ParseUint(fields[startTime], 10, 64)
 	return p, true
@@ -47,6 +48,15 @@ func (h *Host) IsWaitingForEvents(pid int) bool {
 	isSleeping := bytes.HasPrefix(stat[bytes.LastIndexByte(stat, ')')+1:], []byte(" S ")) // A frozen process is not.
 	eventWaits := []string{"ep_poll", "do_epoll_wait", "do_select", "poll_schedule_timeout"}
 	return isSleeping && slices.Contains(eventWaits, name)
+}
+
+// CountWakeups returns how often a process has gone to sleep, or 0 if it does not exist. The number stays the same while
+// the process hangs or has no work. It accesses no disk.
+func (*Host) CountWakeups(pid int) (count uint64) {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	_, value, _ := strings.Cut(string(status), "\nvoluntary_ctxt_switches:")
+	_, _ = fmt.Sscan(value, &count)
+	return count
 }
 
 // ListChildren returns the live children of a process, oldest first. It accesses no disk.

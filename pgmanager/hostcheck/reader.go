@@ -28,8 +28,10 @@ const databasesSQL = `SELECT oid, replace(datname::text, E'\\', E'\\\\')::bytea,
 	FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY datname`
 
 const (
-	// maxFirstReads is how many databases one poll reads for the first time.
+	// maxFirstReads is how many new databases one poll reads.
 	maxFirstReads = 10
+	// earlyReads is for how many reads a database counts as new. Its schema usually follows its creation.
+	earlyReads = 4
 	// rereadAfter is the least time between two reads of a database in which only rows were written.
 	rereadAfter = 5 * time.Second
 	// restFactor limits the share of time in which a database with large catalogs is read.
@@ -51,6 +53,7 @@ type database struct {
 	name       string
 	rows       int64 // the rows that were written, by the last poll
 	rowsAtRead int64
+	reads      int
 	readAt     time.Time
 	took       time.Duration
 	needs      []fsm.HostNeed
@@ -130,6 +133,8 @@ func (r *Reader) chooseDue(all []*database, now time.Time) (due []*database) {
 				due = append(due, db)
 			}
 		case age < restFactor*db.took:
+		case db.reads < earlyReads && len(due) < maxFirstReads && (r.hasNewFile(db) || db.isStale()):
+			due = append(due, db)
 		case withNewFile == nil && r.hasNewFile(db):
 			withNewFile = db
 		case withNewRows == nil && db.isStale() && age >= rereadAfter:
@@ -165,6 +170,7 @@ func (r *Reader) read(ctx context.Context, db *database, now time.Time) {
 	}, host.Quiet, configureForCatalogs)
 	db.readAt, db.took = now, time.Since(began)
 	db.rowsAtRead = db.rows
+	db.reads++
 }
 
 func configureForCatalogs(cfg *pgx.ConnConfig) {

@@ -252,6 +252,7 @@ func (*server) ReconcileSlots(context.Context, agent.Topology, fsm.Node) ([]fsm.
 func (*server) ListMissingSlots(context.Context, agent.Topology) ([]string, error) { return nil, nil }
 
 func (*server) PreparePromotion(context.Context, agent.Topology) error { return nil }
+func (*server) CountWakeups(int) uint64                                { return 0 }
 func (*server) ListBackends() []int                                    { return nil }
 func (*server) WritesShutdownCheckpoint(context.Context) bool          { return false }
 

@@ -19,6 +19,8 @@ func (h executor) WritesShutdownCheckpoint(context.Context) bool { return false 
 
 func (h executor) ListBackends() []int { return nil }
 
+func (h executor) CountWakeups(int) uint64 { return 0 }
+
 func (h executor) CheckCloneSpace(context.Context, fsm.Node, agent.CloneOptions) error { return nil }
 
 // TrimWAL is never called, because the agent does not see the model's apply delay as a setting.

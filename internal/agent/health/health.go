@@ -50,8 +50,8 @@ type Checker struct {
 	// Probe opens a new session, and calls onConnect once it is open. If flushesWAL is set, it then writes WAL and
 	// flushes it locally.
 	Probe func(ctx context.Context, flushesWAL bool, onConnect func()) fsm.HealthCheck
-	// CheckDisks examines the file systems of the data directory and of pg_wal. If writes is set, it also flushes a
-	// block to the latter. It blocks if a file system hangs.
+	// CheckDisks examines each file system of the server. If writes is set, it also writes to each.
+	// It blocks if a file system hangs.
 	CheckDisks func(writes bool) []fsm.Disk
 	// CommitsMayHang reports whether the server may be unable to commit. Only then does a primary's probe write WAL.
 	CommitsMayHang func() bool
@@ -227,7 +227,7 @@ func (c *Checker) addHangs(signs *decide.HealthSigns, now time.Time, limit time.
 	c.progress.observe(now, activity)
 	if n := len(c.probes); n == maxProbes && now.Sub(c.probes[n-1].began) >= limit/2 {
 		stalledSince, isFrozen := c.probes[0].began, c.IsFrozen()
-		if !isFrozen { // The other processes keep working, but no client can log in.
+		if !isFrozen && c.progress.mayHaveAccepted(c.probes[n-1]) {
 			stalledSince = c.progress.probeStalledSince(stalledSince)
 		}
 		if now.Sub(stalledSince) >= limit {

@@ -17,6 +17,7 @@ type progressTracker struct {
 	serverAdvancedAt time.Time // when WAL was last flushed, or its disk completed writes while a process waited
 	diskAdvancedAt   time.Time // when the disk that is being checked last completed writes
 	lockSeenAt       time.Time // when the health check last waited for a lock
+	postmasterRanAt  time.Time // when the postmaster last ran, or waited for a processor or a disk that works
 }
 
 func (t *progressTracker) observe(now time.Time, a fsm.ServerActivity) {
@@ -29,11 +30,21 @@ func (t *progressTracker) observe(now time.Time, a fsm.ServerActivity) {
 		if a.CheckedDiskWrites > last.CheckedDiskWrites || hasFlushed && a.IsCheckingWALDisk {
 			t.diskAdvancedAt = now
 		}
+		if a.PostmasterWakeups != last.PostmasterWakeups || a.IsPostmasterRunnable ||
+			a.IsPostmasterWaitingForDisk && a.WALDiskWrites > last.WALDiskWrites {
+			t.postmasterRanAt = now
+		}
 	}
 	if a.IsWaitingForLock {
 		t.lockSeenAt = now
 	}
 	t.last = &a
+}
+
+// mayHaveAccepted reports whether the postmaster may have started a backend for a probe. If it has not, the progress of
+// the other processes says nothing about logins.
+func (t *progressTracker) mayHaveAccepted(p *probe) bool {
+	return p.connectedAt.Load() != nil || !t.postmasterRanAt.Before(p.began)
 }
 
 // probeStalledSince returns since when a probe that began at the given time has made no progress. A probe that waits

@@ -21,6 +21,40 @@ func (f *fixture) delayProbes(d time.Duration) {
 	})
 }
 
+func (f *fixture) hangLogins() {
+	f.setProbe(func(ctx context.Context, _ func()) fsm.HealthCheck {
+		<-ctx.Done()
+		return fsm.HealthCheck{Failed: true}
+	})
+}
+
+func TestCommitsExcuseLoginOnlyIfPostmasterWorks(t *testing.T) {
+	const soon = 5 * time.Second
+	for name, c := range map[string]struct {
+		postmaster func(ticks uint64) activity
+		faultAfter time.Duration
+	}{
+		"it accepts connections":   {func(n uint64) activity { return activity{PostmasterWakeups: n} }, maxSlowCheck},
+		"it waits for a processor": {func(uint64) activity { return activity{IsPostmasterRunnable: true} }, maxSlowCheck},
+		"it waits for a disk that works": {
+			func(n uint64) activity { return activity{IsPostmasterWaitingForDisk: true, WALDiskWrites: n} }, maxSlowCheck,
+		},
+		"it hangs": {func(n uint64) activity { return activity{IsWaitingForDisk: true, WALDiskWrites: n} }, soon},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withChecker(t, true, func(f *fixture) {
+				f.activity.Store(new(func(n uint64) activity {
+					a := c.postmaster(n)
+					a.Flushed = fsm.LSN(n)
+					return a
+				}))
+				f.hangLogins()
+				f.expectFault(fsm.FaultSessionsHang, c.faultAfter, c.faultAfter+c.faultAfter/10+3*time.Second)
+			})
+		})
+	}
+}
+
 func TestProbeHangsOnlyWithoutProgress(t *testing.T) {
 	const soon = 5 * time.Second
 	for name, c := range map[string]struct {
@@ -50,11 +84,8 @@ func TestProbeHangsOnlyWithoutProgress(t *testing.T) {
 
 func TestLoginThatWaitsForLockIsNoFault(t *testing.T) {
 	withChecker(t, true, func(f *fixture) {
-		f.activity.Store(new(func(uint64) activity { return activity{IsWaitingForLock: true} }))
-		f.setProbe(func(ctx context.Context, _ func()) fsm.HealthCheck {
-			<-ctx.Done()
-			return fsm.HealthCheck{Failed: true}
-		})
+		f.activity.Store(new(func(n uint64) activity { return activity{IsWaitingForLock: true, PostmasterWakeups: n} }))
+		f.hangLogins()
 		f.expectNoFaultFor(10 * maxSlowCheck)
 		f.activity.Store(nil)
 		f.expectFault(fsm.FaultSessionsHang, 4*time.Second, 7*time.Second)

@@ -140,7 +140,8 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	}
 	archived, failing := ob.archive.Report()
 	out.Archived, out.IsReadOnly = archived, o.ReadOnly.AppliesToAll(t.Databases)
-	out.PG.Senders, out.ConsumerPIDs = memberSenders(t, o), listConsumerPIDs(t, o)
+	out.PG.Senders = memberSenders(t, o)
+	out.SenderPIDs, out.ConsumerPIDs = listSenderPIDs(t, o)
 	out.OldestWaitingCommit, out.Inserted = o.OldestWaitingCommit, o.InsertLSN
 	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t)
 	out.FalseStandby = ob.findFalseStandby(ctx, t, o)
@@ -177,8 +178,7 @@ func (ob *Observer) addStandbyFacts(
 		pg.EndTimeline, pg.End = ob.findDelayedWALEnd(t.Group.Epoch, o)
 	}
 	if o.Receiver != nil {
-		receiver, _ := host.ReadProcess(o.Receiver.PID)
-		out.Conditions.Add(ob.slowDisk.check(time.Now(), receiver, o.ReceiveLSN, ob.pg.Data.WALDisk().CountWrites))
+		ob.observeReceiver(o, out)
 	}
 	pg.CopySlots = ob.slots.needsRestart(t)
 	out.Conditions.Add(ob.slots.checkSlotCopies(t, o))
@@ -281,14 +281,17 @@ func memberSenders(t agent.Topology, o pgmanager.Observation) []decide.Sender {
 	return senders
 }
 
-// listConsumerPIDs returns the PIDs of the walsenders that do not use the slot of a member.
-func listConsumerPIDs(t agent.Topology, o pgmanager.Observation) (pids []int) {
+// listSenderPIDs returns the PIDs of the walsenders that use the slot of a member, and those of the others.
+func listSenderPIDs(t agent.Topology, o pgmanager.Observation) (members map[fsm.NodeID]int, consumers []int) {
+	members = map[fsm.NodeID]int{}
 	for _, s := range o.Senders {
-		if !slices.ContainsFunc(t.Members, func(n fsm.Node) bool { return s.SlotName == pgformat.SlotName(n) }) {
-			pids = append(pids, s.PID)
+		if i := slices.IndexFunc(t.Members, func(n fsm.Node) bool { return s.SlotName == pgformat.SlotName(n) }); i >= 0 {
+			members[t.Members[i].ID] = s.PID
+		} else {
+			consumers = append(consumers, s.PID)
 		}
 	}
-	return pids
+	return members, consumers
 }
 
 // findSender returns the walsender that sends WAL to the member n. The walsender must have the member's application

@@ -93,15 +93,15 @@ func TestRestoredPreparedTransactionsAreReportedUntilFinished(t *testing.T) {
 	}
 }
 
-func TestListConsumerPIDs(t *testing.T) {
+func TestListSenderPIDs(t *testing.T) {
 	catchingUp := sender(other, epoch(2))
 	catchingUp.PID, catchingUp.State = 1, "catchup"
 	o := pgmanager.Observation{Senders: []pgmanager.Sender{
 		catchingUp, {PID: 2, SlotName: "cdc"}, {PID: 3, AppName: pgformat.AppName(member(third), epoch(2))},
 	}}
-	if got := listConsumerPIDs(testTopology(), o); !slices.Equal(got, []int{2, 3}) {
-		t.Errorf("got %v", got)
-	}
+	members, consumers := listSenderPIDs(testTopology(), o)
+	require.Equal(t, map[fsm.NodeID]int{other: 1}, members)
+	require.Equal(t, []int{2, 3}, consumers)
 }
 
 // TestLocalReportsAFailedRewind checks the fact on which the setting rewind_failure=stop depends.

@@ -6,11 +6,18 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/agent"
+	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 )
 
-// minSlowFlush is how long a walreceiver must have waited for one flush before its disk counts as slow.
-const minSlowFlush = 500 * time.Millisecond
+const (
+	// minSlowFlush is how long a walreceiver must have waited for one flush before its disk counts as slow.
+	minSlowFlush = 500 * time.Millisecond
+	// receiverHangsAfter is how long a walreceiver may show no sign of work before an earlier slow flush stops
+	// excusing it.
+	receiverHangsAfter = 3 * time.Second
+)
 
 // slowDiskDetector notices that a standby's walreceiver waits long for a disk that still works. The primary sees only
 // that the standby does not advance, and would otherwise take it for hung.
@@ -18,6 +25,26 @@ type slowDiskDetector struct {
 	mu     sync.Mutex
 	wait   flushWait // the zero value unless the walreceiver was waiting at the last observation
 	slowAt time.Time
+
+	last     receiverSigns
+	workedAt time.Time
+}
+
+// receiverSigns changes while a walreceiver works.
+type receiverSigns struct {
+	wakeups    uint64
+	diskWrites uint64 // 0 unless the walreceiver waits for the disk
+}
+
+// isHung records an observation of the walreceiver. It reports whether that process has for some time neither run, nor
+// waited for WAL or for a disk that works.
+func (d *slowDiskDetector) isHung(now time.Time, signs receiverSigns, isReady func() bool) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if signs != d.last || isReady() {
+		d.last, d.workedAt = signs, now
+	}
+	return now.Sub(d.workedAt) >= receiverHangsAfter
 }
 
 // flushWait describes a standby when its walreceiver was first seen to wait for the disk.
@@ -46,4 +73,18 @@ func (d *slowDiskDetector) check(
 		return fsm.DiskSlow.With()
 	}
 	return fsm.Condition{}
+}
+
+// observeReceiver adds to a standby's observation whether its walreceiver is slow or hung.
+func (ob *Observer) observeReceiver(o pgmanager.Observation, out *agent.Observation) {
+	now, h, disk := time.Now(), ob.pg.Host, ob.pg.Data.WALDisk()
+	receiver, _ := host.ReadProcess(o.Receiver.PID)
+	out.Conditions.Add(ob.slowDisk.check(now, receiver, o.ReceiveLSN, disk.CountWrites))
+	signs := receiverSigns{wakeups: h.CountWakeups(receiver.PID)}
+	if receiver.IsWaitingForDisk {
+		signs.diskWrites = disk.CountWrites()
+	}
+	out.IsReceiverHung = ob.slowDisk.isHung(now, signs, func() bool {
+		return receiver.IsRunnable || h.IsWaitingForEvents(receiver.PID)
+	})
 }

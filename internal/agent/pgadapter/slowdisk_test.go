@@ -34,3 +34,20 @@ func TestSlowDiskDetector(t *testing.T) {
 		require.Zero(t, d.check(now.Add(2*decide.SlownessLifetime), receiver, flushed, countWrites), name)
 	}
 }
+
+func TestReceiverHangsOnlyWithoutWork(t *testing.T) {
+	for name, c := range map[string]struct {
+		signs           receiverSigns
+		isReady, isHung bool
+	}{
+		"it waits for WAL":               {signs: receiverSigns{wakeups: 1}, isReady: true},
+		"it has run":                     {signs: receiverSigns{wakeups: 2}},
+		"it waits for a disk that works": {signs: receiverSigns{wakeups: 1, diskWrites: 1}},
+		"it stands still":                {signs: receiverSigns{wakeups: 1}, isHung: true},
+	} {
+		var d slowDiskDetector
+		now, isReady := time.Now(), func() bool { return c.isReady }
+		require.False(t, d.isHung(now, receiverSigns{wakeups: 1}, isReady), name)
+		require.Equal(t, c.isHung, d.isHung(now.Add(receiverHangsAfter), c.signs, isReady), name)
+	}
+}
