@@ -564,6 +564,7 @@ var (
 // jobPhrases holds the name of each background job, as the subject of a sentence.
 var jobPhrases = map[Job]string{
 	JobAccess:         "checking and repairing Matriarch's database roles",
+	JobWALSpace:       "removing old WAL from a nearly full disk",
 	JobHostCheck:      "checking whether the host can serve the data",
 	JobSubscriptions:  "making subscriptions wait for a standby",
 	JobArchiveBacklog: "measuring the unarchived WAL",

@@ -19,10 +19,11 @@ const (
 	JobSlots          Job = "slots"           // creates, advances and drops permanent replication slots
 	JobSpool          Job = "spool"           // fetches the WAL of a held standby
 	JobSubscriptions  Job = "subscriptions"   // makes subscriptions wait for the synchronous standbys
+	JobWALSpace       Job = "wal_space"       // removes retained WAL from a disk that is nearly full
 )
 
 // Jobs lists all jobs.
 var Jobs = []Job{
 	JobAccess, JobArchiveBacklog, JobArchiveCheck, JobArchiveStatus, JobCertificates, JobForecast, JobHostCheck,
-	JobProxy, JobRaftSnapshot, JobRaftWatermark, JobSlots, JobSpool, JobSubscriptions,
+	JobProxy, JobRaftSnapshot, JobRaftWatermark, JobSlots, JobSpool, JobSubscriptions, JobWALSpace,
 }

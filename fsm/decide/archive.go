@@ -13,6 +13,8 @@ type ArchiveView struct {
 	File       fsm.WALFile
 	Enabled    bool // WAL archiving is enabled.
 	CanCompare bool // The backup tool can compare a file with the archived file of the same name.
+	// Lineage returns the epoch that has created each of this node's timelines.
+	Lineage func() map[fsm.Timeline]fsm.Epoch
 }
 
 // Verdict says what archive_command does with a WAL file.
@@ -47,6 +49,12 @@ var ArchiveRules = []Rule[ArchiveView, Verdict]{
 			begins, all := v.group().InHistory(v.File)
 			return v.isRecordedPrimary() && (all || begins && v.File.Kind == fsm.Partial)
 		},
+		Action: Upload,
+	},
+	{
+		ID: "A35", Name: "a member with a full disk archives while the group has no primary",
+		Why:    "a promotion needs space, and only archived WAL may be removed",
+		When:   ArchiveView.mustArchiveToMakeRoom,
 		Action: Upload,
 	},
 	{
@@ -90,6 +98,21 @@ func (v ArchiveView) isInCurrentHistory() bool { _, all := v.group().InHistory(v
 func (v ArchiveView) isRecordedPrimary() bool {
 	g := v.group()
 	return g.Lease.Holder == v.Self && g.IsPromotedIn(g.Lease.Epoch)
+}
+
+// mustArchiveToMakeRoom reports whether this node has a full disk, no primary archives, and the file is a copy of one
+// that the last primary would have archived. Other members may upload the same file, so the tool must compare them.
+func (v ArchiveView) mustArchiveToMakeRoom() bool {
+	g := v.group()
+	if !v.CanCompare || v.File.Kind != fsm.Segment || g.HasHolder() && g.IsPromotedIn(g.Lease.Epoch) ||
+		!v.State.Nodes[v.Self].Report.Conditions.Has(fsm.FaultDiskFull, fsm.FaultNoSpace) {
+		return false
+	}
+	last := g.LastPromotion()
+	g.Grants = g.Grants[:slices.IndexFunc(g.Grants, func(gr fsm.Grant) bool { return gr.Epoch == last.Epoch })+1]
+	epoch, isRecorded := g.TimelineEpochs()[v.File.Timeline]
+	_, all := g.InHistory(v.File)
+	return all && isRecorded && v.Lineage()[v.File.Timeline] == epoch
 }
 
 // mustArchiveOwnFile reports whether this node has written the file itself, and is or may become primary. No other

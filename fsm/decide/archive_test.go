@@ -22,6 +22,15 @@ func archived(tl fsm.Timeline, at fsm.LSN) func(*fsm.Group) {
 
 func withoutComparison(v ArchiveView) ArchiveView { v.CanCompare = false; return v }
 
+// withFullDisk gives the node a full disk, and a timeline 2 that was created in the given epoch.
+func withFullDisk(v ArchiveView, creator fsm.Epoch) ArchiveView {
+	n := v.State.Nodes[v.Self]
+	n.Report.Conditions.Add(fsm.FaultNoSpace.With())
+	v.State.Nodes[v.Self] = n
+	v.Lineage = func() map[fsm.Timeline]fsm.Epoch { return map[fsm.Timeline]fsm.Epoch{2: creator} }
+	return v
+}
+
 // In the examples with openB, b is primary on timeline 3, which forks from timeline 2 at LSN 180.
 var archiveExamples = []struct {
 	name, rule string
@@ -61,6 +70,10 @@ var archiveExamples = []struct {
 	},
 	{"unarchived segment on a standby", "A60", archiveView("b", segment(2, 140), archived(2, 140)), Keep},
 	{"without a primary", "A60", archiveView("b", segment(2, 140), freeLease), Keep},
+	{"full disk without a primary", "A35", withFullDisk(archiveView("c", segment(2, 140), freeLease), ep(1)), Upload},
+	{"full disk during a promotion", "A35", withFullDisk(archiveView("c", segment(2, 140), grantedB), ep(1)), Upload},
+	{"full disk beside a primary", "A60", withFullDisk(archiveView("c", segment(2, 140)), ep(1)), Keep},
+	{"full disk with another history", "A60", withFullDisk(archiveView("c", segment(2, 140), freeLease), ep(9)), Keep},
 	{"segment of an unrecorded promotion", "A60", archiveView("b", segment(3, 180), grantedB), Keep},
 }
 

@@ -59,6 +59,8 @@ func measureIdleSessions(c *cluster.Cluster, primaries ...*cluster.Node) (sessio
 			}
 			for line := range strings.Lines(now.Log[len(before[i].Log):]) {
 				isStatement := strings.Contains(line, "statement: ") || strings.Contains(line, "execute ")
+				// Citus looks for deadlocks as the owner of its extension, with or without Matriarch.
+				isStatement = isStatement && !strings.Contains(line, "SELECT waiting_pid")
 				if isStatement && !strings.Contains(line, "footprint") {
 					changes = append(changes, p.Name+": "+line)
 				}

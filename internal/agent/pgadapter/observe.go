@@ -27,6 +27,7 @@ type Observer struct {
 	access   *AccessKeeper
 	stall    stallDetector
 	slowDisk slowDiskDetector
+	trimmer  walTrimmer
 	commits  commitVerifier
 	forecast *forecast.Sampler
 	walEnd   atomic.Pointer[cachedWALEnd]
@@ -117,6 +118,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	}
 	ob.subscriptions.notify(t.Group, out.Conf, o)
 	ob.host.notify(t.Group, out.Conf, o)
+	ob.trimmer.notify(ctx, t.Group, o)
 	out.Conditions.Add(ob.host.Faults()...)
 	if !o.Reachable {
 		return out

@@ -2,7 +2,6 @@ package pgadapter
 
 import (
 	"os"
-	"slices"
 	"testing"
 	"time"
 

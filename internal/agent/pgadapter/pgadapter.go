@@ -93,6 +93,7 @@ func New(cfg Config) Adapters {
 		Observer: &Observer{
 			server: s, archive: cfg.Archive, conf: conf, slots: slots, access: access,
 			stall: stallDetector{server: s}, forecast: sampler, subscriptions: subscriptions, host: hostKeeper,
+			trimmer: walTrimmer{server: s, jobs: cfg.Jobs},
 		},
 		Forecast: sampler, Subscriptions: subscriptions,
 		Rebuilder: &Rebuilder{

@@ -229,6 +229,10 @@ func (a *Archiver) decideFile(
 	store, canFetch, err := a.cfg.Store(s)
 	verdict, rule = decide.ArchiveVerdict(decide.ArchiveView{
 		State: s, Self: a.cfg.Self, File: f, Enabled: store != nil, CanCompare: canFetch,
+		Lineage: func() map[fsm.Timeline]fsm.Epoch {
+			local, _ := a.cfg.Local() // Without a lineage, the file waits for a primary.
+			return local.Lineage
+		},
 	})
 	return store, verdict, rule, err
 }
