@@ -168,9 +168,9 @@ func TestApplyRefusals(t *testing.T) {
 			Join{Node: node("c", 0), Token: "t"},
 			"permanently removed",
 		},
-		{"update a non-member", members, NodePut{node("x", 0)}, "not a member"},
+		{"update a non-member", members, NodePut{Node: node("x", 0)}, "not a member"},
 		{"tag a non-member", members, NodeTagsSet{Node: "x"}, "not a member"},
-		{"move a node to another group", members, NodePut{node("b", 1)}, "cannot move to group 1"},
+		{"move a node to another group", members, NodePut{Node: node("b", 1)}, "cannot move to group 1"},
 		{"remove a non-member", members, NodeRemove{Node: "x"}, "not a member"},
 		{
 			"concurrent removals", seq(members, NodeRemove{Node: "c", ExpectedRemovedCount: new(0)}),
@@ -469,7 +469,7 @@ func TestApplyEffects(t *testing.T) {
 		{
 			"an update keeps the node's report and join index",
 			seq(members, Tick{map[NodeID]Report{"b": {State: "running"}}},
-				NodePut{with(node("b", 0), func(n *Node) { n.Zone = "z" })}),
+				NodePut{Node: with(node("b", 0), func(n *Node) { n.Zone = "z" })}),
 			func(s *State) any { return []any{s.Nodes["b"].Zone, s.Nodes["b"].Joined, s.Nodes["b"].Report.State} },
 			[]any{"z", uint64(2), NodeState("running")},
 		},

@@ -35,7 +35,7 @@ func everyCommand() []Command {
 	return []Command{
 		boot,
 		Join{Node: full, Token: "t"},
-		NodePut{full},
+		NodePut{Node: full},
 		TokenPut{Token{ID: "u", Hash: "h", Expires: testTime, Uses: 1, Created: testTime}},
 		TokenDrop{"u"},
 		SettingsPut{Settings: goldenSettings()},

@@ -478,6 +478,9 @@ var (
 	HookFailed = coded.Declare1(conditionCode("hook_failed", "hook-failed"), func(hook arg[string]) string {
 		return fmt.Sprintf("the hook %s failed at its last run", hook)
 	})
+	LogDiscarded = coded.Declare1(conditionCode("log_discarded", "log-discarded"), func(file arg[string]) string {
+		return fmt.Sprintf("%s grows so fast that lines of the last day were deleted", file)
+	})
 	LogNotRotated = coded.Declare2(conditionCode("log_not_rotated", "log-not-rotated"), func(
 		file arg[string], err arg[error],
 	) string {

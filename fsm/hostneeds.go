@@ -22,6 +22,7 @@ const (
 	NeedICULocale      NeedKind = "ICU locale"
 	NeedLibrary        NeedKind = "library"
 	NeedTextSearchFile NeedKind = "text search file"
+	NeedTablespace     NeedKind = "tablespace" // Each host finds this need in its own data directory.
 )
 
 // HostNeed is something outside the data directory that a group's catalogs refer to.

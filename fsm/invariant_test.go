@@ -41,7 +41,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 0:
 		return Join{Node: host, Token: "t"}
 	case 1:
-		return NodePut{host}
+		return NodePut{Node: host}
 	case 2:
 		return NodeRemove{Node: n}
 	case 3:

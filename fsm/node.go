@@ -218,6 +218,9 @@ func checkNotLost(e transition, id GroupID) Result {
 // NodePut is the command with which a member updates its own record, such as its addresses, tags and version.
 type NodePut struct {
 	Node Node `json:"node"`
+	// Displaces lists the nodes whose recorded addresses now belong to this one. They get placeholders until they
+	// announce their new addresses.
+	Displaces []NodeID `json:"displaces,omitempty" since:"4"`
 }
 
 // Kind implements Command.
@@ -232,7 +235,28 @@ func (c NodePut) apply(e transition) Result {
 		return refuse("node %s belongs to group %d and cannot move to group %d:\nHINT: remove it and join again",
 			old.Name, old.Group, c.Node.Group)
 	}
+	for _, other := range e.ListNodesAtAddressOf(c.Node) {
+		if slices.Contains(c.Displaces, other.ID) {
+			placeholder := "address-of-" + other.Name + ".invalid" // DNS reserves this domain.
+			other.Peer = placeholder + ":7400"
+			if other.Postgres != "" {
+				other.Postgres = placeholder + ":5432"
+			}
+			e.Nodes = cloneWith(e.Nodes, other.ID, other)
+		}
+	}
 	return putNode(e, c.Node)
+}
+
+// ListNodesAtAddressOf returns the other nodes for which the state records the peer address or the PostgreSQL address
+// of n.
+func (s *State) ListNodesAtAddressOf(n Node) (others []Node) {
+	for _, id := range s.NodeIDs() {
+		if o := s.Nodes[id]; id != n.ID && (o.Peer == n.Peer || n.Postgres != "" && o.Postgres == n.Postgres) {
+			others = append(others, o)
+		}
+	}
+	return others
 }
 
 // NodeTagsSet is the command that changes the tags which prepare a node for its removal. A nil field leaves its tag
@@ -316,10 +340,10 @@ func (s *State) listClashes(n Node) (clashes []string) {
 			clashes = append(clashes, fmt.Sprintf("node name %s is already used by another node (at %s)",
 				n.Name, o.Peer))
 		}
-		if id != n.ID && (o.Peer == n.Peer || n.Postgres != "" && o.Postgres == n.Postgres) {
-			clashes = append(clashes, fmt.Sprintf("peer address %s or PostgreSQL address %s is already used by node %s",
-				n.Peer, n.Postgres, o.Name))
-		}
+	}
+	for _, o := range s.ListNodesAtAddressOf(n) {
+		clashes = append(clashes, fmt.Sprintf("peer address %s or PostgreSQL address %s is already used by node %s",
+			n.Peer, n.Postgres, o.Name))
 	}
 	return clashes
 }

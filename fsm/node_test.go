@@ -30,7 +30,7 @@ func TestArbiter(t *testing.T) {
 		},
 		"a synchronous standby's role": proposeSync(1, NewSyncSet(1, "z")),
 		"a claim":                      Claim{0, "z"},
-		"a group":                      NodePut{with(z, func(n *Node) { n.Group = 0 })},
+		"a group":                      NodePut{Node: with(z, func(n *Node) { n.Group = 0 })},
 		"parameters": ParametersPut{
 			Scope: NodeScope("z"), Parameters: Parameters{Values: map[string]string{"work_mem": "1MB"}},
 		},
@@ -70,7 +70,7 @@ func TestLostGroupNumberIsReused(t *testing.T) {
 	}
 	join := Join{Node: node("x", 1), Token: "t3"}
 	wantRefusal(join, "finish its removal")
-	accept(Join{Node: node("w", 1), Token: "t3"}, NodePut{node("w", 1)}) // The former primary returns.
+	accept(Join{Node: node("w", 1), Token: "t3"}, NodePut{Node: node("w", 1)}) // The former primary returns.
 	accept(GroupSet{Group: 1, Retired: new(true)}, NodeRemove{Node: "w"})
 	wantRefusal(join, "remove all of its nodes")
 
@@ -89,7 +89,7 @@ func TestLostGroupNumberIsReused(t *testing.T) {
 	accept(grant, Promoted{1, ep(1), 2, 1, 100, false, nil}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}})
 
 	wantRefusal(Join{Node: node("w", 1), Token: "t3"}, "permanently removed")
-	wantRefusal(NodePut{node("w", 1)}, "is not a member")
+	wantRefusal(NodePut{Node: node("w", 1)}, "is not a member")
 	wantRefusal(SyncPropose{Group: 1, Epoch: ep(1), SyncSet: NewSyncSet(1, "w2")}, "cannot be a synchronous")
 	wantRefusal(NodeRemove{Node: "w"}, "is not a member")
 	wantRefusal(GroupSet{Group: 1, Lost: true}, "has not expired")
@@ -133,7 +133,7 @@ func TestProxyAddressIsValidated(t *testing.T) {
 // TestNodeTagsSetKeepsAnnouncedValues checks that a removal and its undoing keep what the node announced in between.
 func TestNodeTagsSetKeepsAnnouncedValues(t *testing.T) {
 	moved := with(node("b", 0), func(n *Node) { n.Peer, n.Tags.NoFailover = "moved:7400", true })
-	s, _ := applyAll(t, NewState(), boot, Join{Node: node("b", 0), Token: "t"}, NodePut{moved})
+	s, _ := applyAll(t, NewState(), boot, Join{Node: node("b", 0), Token: "t"}, NodePut{Node: moved})
 	want := s.Nodes["b"]
 	want.Tags.NeverVoter = true
 	s, _ = applyAll(t, s, NodeTagsSet{Node: "b", NoSync: new(true), NeverVoter: new(true)},
@@ -141,4 +141,23 @@ func TestNodeTagsSetKeepsAnnouncedValues(t *testing.T) {
 	if got := s.Nodes["b"]; !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
+}
+
+func TestMembersExchangeTheirAddresses(t *testing.T) {
+	s, _ := applyAll(t, NewState(), boot, Join{Node: node("b", 0), Token: "t"})
+	s.Cluster.ActiveProtocol = Protocol
+	moved := func(id, to string) Node {
+		n := node(id, 0)
+		n.Peer, n.Postgres, n.Protocol = node(to, 0).Peer, node(to, 0).Postgres, Protocol
+		return n
+	}
+	_, res := applyAll(t, s, NodePut{Node: moved("a", "b")})
+	require.Contains(t, res.Reason, "is already used by node n-b")
+
+	s, _ = applyAll(t, s, NodePut{Node: moved("a", "b"), Displaces: []NodeID{"b"}})
+	require.Equal(t, "b:5432", s.Nodes["a"].Postgres)
+	require.Equal(t, "address-of-n-b.invalid:5432", s.Nodes["b"].Postgres)
+	s, res = applyAll(t, s, NodePut{Node: moved("b", "a")})
+	require.True(t, res.OK, res.Reason)
+	require.Equal(t, "a:5432", s.Nodes["b"].Postgres)
 }

@@ -160,7 +160,7 @@ func TestOperationRefusals(t *testing.T) {
 		{"to a non-member", withSyncSet, requestOp(Switchover, "w"), "not a member"},
 		{
 			"to a node tagged nofailover",
-			seq(withSyncSet, NodePut{noFailover}), requestOp(Switchover, "b"), "nofailover",
+			seq(withSyncSet, NodePut{Node: noFailover}), requestOp(Switchover, "b"), "nofailover",
 		},
 		{
 			"while automatic failover is off",

@@ -139,7 +139,7 @@ func TestRollingUpgrade(t *testing.T) {
 	applyAsNewBinary := func(s *State, c Command) (*State, Result) { return s.execute(c, s.Index+1, testTime) }
 	additions := []Command{futureCommand{}, sample{In: inner{New: "x"}}}
 
-	s, _ := applyAll(t, NewState(), boot, Join{Node: node("b", 0), Token: "t"}, NodePut{upgraded("a")})
+	s, _ := applyAll(t, NewState(), boot, Join{Node: node("b", 0), Token: "t"}, NodePut{Node: upgraded("a")})
 	for _, c := range additions {
 		if res, err := s.Simulate(testTime, c); res.OK || !strings.Contains(res.Reason, "matriarch upgrade finish") {
 			t.Errorf("%+v before the active protocol was raised: %+v, error %v", c, res, err)
@@ -151,7 +151,7 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 
 	// A node may return to the old binary until the active protocol is raised.
-	s, res := applyAll(t, s, NodePut{upgraded("b")}, NodePut{node("b", 0)}, NodePut{upgraded("b")})
+	s, res := applyAll(t, s, NodePut{Node: upgraded("b")}, NodePut{Node: node("b", 0)}, NodePut{Node: upgraded("b")})
 	if !res.OK {
 		t.Fatal(res.Reason)
 	}
@@ -176,7 +176,7 @@ func TestRollingUpgrade(t *testing.T) {
 		require.NoError(t, err, "%+v after the active protocol was raised", c)
 		require.True(t, reflect.DeepEqual(got, c), "%+v: %+v", c, got)
 	}
-	for _, c := range []Command{Join{Node: node("c", 0), Token: "t"}, NodePut{node("b", 0)}} {
+	for _, c := range []Command{Join{Node: node("c", 0), Token: "t"}, NodePut{Node: node("b", 0)}} {
 		if _, res := applyAll(t, s, c); res.OK || !strings.Contains(res.Reason, "release that the other nodes run") {
 			t.Errorf("%s of an old binary: %+v", c.Kind(), res)
 		}

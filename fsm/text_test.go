@@ -148,7 +148,7 @@ func TestHostileNamesAreRefused(t *testing.T) {
 		{slot("app", "canary.so"), "plugin"},
 		{OperationPut{Operation: Operation{ID: "o\x1b[2J", Kind: Switchover}}, "control character"},
 		{OperationPut{Operation: Operation{ID: strings.Repeat("o", 2000), Kind: Switchover}}, "2000 bytes"},
-		{NodePut{manyTags}, "64 kB"},
+		{NodePut{Node: manyTags}, "64 kB"},
 		{ParametersPut{Scope: "group/00", Parameters: workMem}, "does not exist"},
 		{ParametersPut{Scope: "group/+0", Parameters: workMem}, "does not exist"},
 	} {

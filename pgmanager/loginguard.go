@@ -18,6 +18,8 @@ import (
 const (
 	// slowLogin is the time after which a login is examined, and the time between two examinations.
 	slowLogin = 500 * time.Millisecond
+	// stuckWrite is for how long a session that blocks logins may wait for its client to read.
+	stuckWrite = 2 * time.Second
 	// blockerLifetime is for how long a finding counts. It exceeds the time between two client probes.
 	blockerLifetime = 8 * time.Second
 	// terminationLifetime is for how long the termination of a session is reported.
@@ -27,14 +29,15 @@ const (
 // LoginGuard finds the sessions whose locks block logins. Any role can block all logins, including those of standbys
 // and of Matriarch: it can queue for an exclusive lock on a catalog, because PostgreSQL checks the permission only
 // afterwards, and it can fill the lock table. The guard terminates such sessions. A session that holds an exclusive
-// lock had the permission, and is only reported. A client chooses parts of its process title, so no title protects it.
+// lock normally had the permission, and is only reported. But PostgreSQL also holds the lock while it sends its refusal,
+// so a holder whose client does not read is disconnected. A client chooses parts of its process title, so no title protects it.
 type LoginGuard struct {
 	host     *host.Host
 	sessions *host.Sessions
 
 	inspecting sync.Mutex
 	// These maps say when each session that may be terminated was first seen. They are guarded by inspecting.
-	queuers, lockHogs map[int]time.Time
+	queuers, lockHogs, stuckWriters map[int]time.Time
 
 	ownLoginWaitedAt atomic.Pointer[time.Time]
 	finding          atomic.Pointer[loginFinding]
@@ -107,10 +110,11 @@ func (g *LoginGuard) inspect(ctx context.Context, examine func(context.Context, 
 // 16384, and those on databases. It also lists the waits of logins and of Matriarch's sessions for these objects. It
 // uses no view or table, and so needs a catalog only if PostgreSQL has to plan it again.
 const catalogLocksSQL = `WITH sessions AS MATERIALIZED (
-		SELECT pid, datid, usesysid, state, application_name FROM pg_stat_get_activity(NULL))
+		SELECT pid, datid, usesysid, state, application_name, wait_event FROM pg_stat_get_activity(NULL))
 	SELECT coalesce(l.pid, 0), NOT granted AND usesysid IS NOT NULL, mode IN ('AccessShareLock', 'RowExclusiveLock'),
 		coalesce(objid, database), coalesce(relation, 0),
-		coalesce(objid, database) IN (0, (SELECT datid FROM sessions WHERE pid = pg_backend_pid()))
+		coalesce(objid, database) IN (0, (SELECT datid FROM sessions WHERE pid = pg_backend_pid())),
+		granted AND wait_event IS NOT DISTINCT FROM 'ClientWrite'
 	FROM pg_lock_status() l LEFT JOIN sessions s ON s.pid = l.pid
 	WHERE (locktype = 'relation' AND relation < 16384 OR locktype = 'object' AND classid = 1262)
 		AND (mode = 'AccessExclusiveLock' OR locktype = 'object' AND mode = 'ShareLock'
@@ -124,6 +128,7 @@ type catalogLock struct {
 	IsBlockedReader    bool   // The row is a wait of a login or of Matriarch, and not an exclusive lock.
 	Database, Relation uint32 // Database is 0 for a shared catalog, and Relation is 0 for a lock on a database.
 	AffectsMatriarch   bool   // The object is shared, or belongs to Matriarch's database.
+	IsWritingToClient  bool   // The session holds the lock, and waits for its client to read.
 }
 
 func listCatalogLocks(ctx context.Context, c *pgx.Conn) ([]catalogLock, error) {
@@ -142,10 +147,13 @@ func selectBlockers(locks []catalogLock) []catalogLock {
 
 func (g *LoginGuard) handleCatalogLocks(ctx context.Context, c *pgx.Conn) error {
 	locks, err := listCatalogLocks(ctx, c)
-	var queued []int
+	var queued, writing []int
 	for _, l := range selectBlockers(locks) {
 		if l.AffectsMatriarch {
 			g.ownLoginWaitedAt.Store(new(time.Now()))
+		}
+		if l.IsWritingToClient {
+			writing = append(writing, l.PID)
 		}
 		if l.AffectsMatriarch && l.IsQueuedClient {
 			queued = append(queued, l.PID)
@@ -153,14 +161,17 @@ func (g *LoginGuard) handleCatalogLocks(ctx context.Context, c *pgx.Conn) error 
 			g.report(l.PID, describeSession(l.PID), false)
 		}
 	}
-	g.terminateIfPersistent(&g.queuers, queued)
+	g.endIfPersistent(&g.queuers, queued, slowLogin/2, g.host.Postmaster.TerminateSession)
+	g.endIfPersistent(&g.stuckWriters, writing, stuckWrite, g.host.Postmaster.DisconnectSession)
 	return err
 }
 
 // largestLockerSQL finds a role that alone holds as many locks as the lock table has for all connections, and returns
-// its session with the most locks. Prepared transactions and the startup process have no role.
-const largestLockerSQL = `SELECT coalesce(pid, 0), usesysid IS NOT NULL
-	FROM (SELECT pid, usesysid, count(*) AS of_session, sum(count(*)) OVER (PARTITION BY usesysid) AS of_role
+// its session with the most locks. That session may be terminated only if its role holds nearly all locks: otherwise
+// another role may have taken the rest of the table. Prepared transactions and the startup process have no role.
+const largestLockerSQL = `SELECT coalesce(pid, 0), usesysid IS NOT NULL AND of_role >= 0.95 * of_all
+	FROM (SELECT pid, usesysid, count(*) AS of_session, sum(count(*)) OVER (PARTITION BY usesysid) AS of_role,
+			sum(count(*)) OVER () AS of_all
 		FROM pg_lock_status() LEFT JOIN pg_stat_get_activity(NULL) USING (pid)
 		WHERE NOT fastpath AND mode <> 'SIReadLock' GROUP BY pid, usesysid) locks
 	WHERE of_role >= current_setting('max_locks_per_transaction')::int8 * current_setting('max_connections')::int8
@@ -168,20 +179,20 @@ const largestLockerSQL = `SELECT coalesce(pid, 0), usesysid IS NOT NULL
 
 func (g *LoginGuard) handleFullLockTable(ctx context.Context, c *pgx.Conn) error {
 	var pid int
-	var isClient bool
-	err := c.QueryRow(ctx, largestLockerSQL).Scan(&pid, &isClient)
+	var isSoleCause bool
+	err := c.QueryRow(ctx, largestLockerSQL).Scan(&pid, &isSoleCause)
 	switch {
 	case err != nil:
-	case isClient:
-		g.terminateIfPersistent(&g.lockHogs, []int{pid})
+	case isSoleCause:
+		g.endIfPersistent(&g.lockHogs, []int{pid}, slowLogin/2, g.host.Postmaster.TerminateSession)
 	default:
 		g.report(pid, describeSession(pid), false)
 	}
 	return err
 }
 
-// terminateIfPersistent terminates those of the sessions that were already seen to block logins a moment ago.
-func (g *LoginGuard) terminateIfPersistent(suspects *map[int]time.Time, pids []int) {
+// endIfPersistent calls end for those of the sessions that have been seen to block logins for the given time.
+func (g *LoginGuard) endIfPersistent(suspects *map[int]time.Time, pids []int, after time.Duration, end func(int) bool) {
 	before, now := *suspects, map[int]time.Time{}
 	*suspects = now
 	for _, pid := range pids {
@@ -190,9 +201,9 @@ func (g *LoginGuard) terminateIfPersistent(suspects *map[int]time.Time, pids []i
 		case title == "": // The process is exiting.
 		case blockedFor > blockerLifetime:
 			now[pid] = time.Now()
-		case blockedFor < slowLogin/2:
+		case blockedFor < after:
 			now[pid] = before[pid]
-		case g.host.Postmaster.TerminateSession(pid):
+		case end(pid):
 			g.host.Log.Warn("terminated a session whose locks blocked logins", "pid", pid, "session", title)
 			g.report(pid, title, true)
 		}

@@ -94,6 +94,37 @@ func TestLocksDoNotBlockLogins(t *testing.T) {
 	require.NoError(t, err, "a session that may hold the lock must be spared")
 }
 
+func TestRefusedLockerThatDoesNotReadIsDisconnected(t *testing.T) {
+	n := pgtest.Primary(t)
+	n.SQL("CREATE ROLE guest")
+	n.Observe()
+	locker := connectAs(n, "guest", "")
+	locker.PgConn().Frontend().Send(&pgproto3.Query{
+		String: `DO $$BEGIN EXECUTE 'CREATE RULE r AS ON INSERT TO pg_authid DO NOTHING --' || repeat('x', 4000000); END$$`,
+	})
+	n.Must(locker.PgConn().Frontend().Flush())
+	probeUntil(n, "disconnected the locker", func() bool { return isTerminationReported(n, locker) })
+	require.False(t, n.Monitor.Probe(n.Ctx(), false, func() {}).Failed)
+}
+
+func TestLargestLockerIsSparedIfOthersFillTheTable(t *testing.T) {
+	n := pgtest.Primary(t, func(c *host.Config) { c.Parameters["max_prepared_transactions"] = "1" })
+	n.SQL("CREATE ROLE guest")
+	n.Observe()
+	dump := connectAs(n, n.Host.Superuser, `SELECT pg_advisory_lock(1, i) FROM generate_series(1,
+		current_setting('max_locks_per_transaction')::int * current_setting('max_connections')::int) i`)
+	var pid uint32
+	var mayTerminate bool
+	n.Must(dump.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, &mayTerminate))
+	require.True(t, mayTerminate)
+
+	connectAs(n, "guest", "BEGIN; SELECT pg_advisory_xact_lock(2, i) FROM generate_series(1, 1000) i; "+
+		"PREPARE TRANSACTION 'p'")
+	n.Must(dump.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, &mayTerminate))
+	require.Equal(t, dump.PgConn().PID(), pid)
+	require.False(t, mayTerminate)
+}
+
 func TestLockedViewsDoNotHideServerFromAgent(t *testing.T) {
 	n := pgtest.Primary(t)
 	n.SQL("CREATE ROLE guest")

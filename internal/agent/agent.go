@@ -43,6 +43,8 @@ type Config struct {
 	Promoter     Promoter
 	Slots        SlotManager
 	Shutdown     ShutdownReader
+	// Advertised has the addresses in this node's configuration file, which the cluster state may not have yet.
+	Advertised fsm.Node
 	// TerminateWALSenders terminates every walsender, because a fast shutdown waits for the walsenders.
 	TerminateWALSenders func(context.Context) error
 	// TerminateConsumers terminates the walsenders that Observation.ConsumerPIDs lists.

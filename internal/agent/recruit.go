@@ -75,6 +75,10 @@ func (a *Agent) preparePromise(ctx context.Context, e fsm.Epoch) (Topology, erro
 		a.jobs.abort() // The job belongs to an epoch that has ended.
 	}
 	s := a.control.State()
+	if others := s.ListNodesAtAddressOf(a.cfg.Advertised); a.cfg.Advertised.ID != "" && len(others) > 0 {
+		// As a primary, this server would get the queries that are meant for the other node's group.
+		return Topology{}, fmt.Errorf("its new address is still recorded for node %s", others[0].Name)
+	}
 	err := a.recruiter.checkMayPromise(ctx, a.control.group(s), e)
 	return a.control.topology(s), err
 }

@@ -182,7 +182,9 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 		Self: e.Self.NodeID, State: e.State, Dial: e.Dialer.Network.Dial, Log: e.Log,
 		Disconnect: n.pg.Server.Disconnect,
 	}
-	n.logRotator = &logs.Rotator{StateDir: e.Config.StateDir, ServerLog: pgcfg.ServerLogFile, Server: n.pg.Host.Account}
+	n.logRotator = &logs.Rotator{
+		StateDir: e.Config.StateDir, ServerLog: pgcfg.ServerLogFile, Server: n.pg.Host.Account, Log: e.Log,
+	}
 	n.versions = citusjob.NewMonitor(e, n.pg)
 	if err := n.openPorts(n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
 		return err
@@ -408,7 +410,8 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 	n.agent = agent.New(agent.Config{
 		Self: e.Self.NodeID, Control: control{e.Consensus, e, n.site}, Sentinel: n.sentinel,
 		Peers: peers{e.Router, n.pg.WAL, e.Config.Listen}, Clock: clock, Jobs: &e.Jobs,
-		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
+		Advertised: statedir.Member(e.Config, e.Self.NodeID),
+		Observer:   pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
 		Recorder: n.pg.State, Shutdown: n.pg.Host, TerminateWALSenders: n.pg.Host.Postmaster.TerminateWALSenders,
 		TerminateConsumers: n.pg.Host.Postmaster.TerminateWALSendersByPID,
 		RepairRoles:        n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.CheckDisks,
@@ -423,7 +426,8 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		Log:          e.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.ResetWatchdog, AfterReload: reloaded,
 		RecoveryProgress: n.pg.Monitor.RecoveryProgress, CitusVersions: n.versions.Versions, Converter: n.upgrade,
 		ListConditions: func() fsm.Conditions {
-			return slices.Concat(n.credentials.ListConditions(), hookRunner.ListFailures(), n.logRotator.ListFailures())
+			return slices.Concat(n.credentials.ListConditions(), hookRunner.ListFailures(),
+				n.logRotator.ListConditions())
 		},
 	})
 	return nil

@@ -17,6 +17,8 @@ const (
 	// slotCopyStallLimit is how long a switchover waits for a candidate that makes no progress with its copies.
 	slotCopyStallLimit = time.Minute
 	slotPollInterval   = 250 * time.Millisecond
+	// slotDropLimit is how long a switchover waits for the candidate to drop a copy. PostgreSQL can take 30 s.
+	slotDropLimit = 35 * time.Second
 	// stopStallLimit replaces slotCopyStallLimit for a stopping node, which gives up its switchover after 30 s.
 	stopStallLimit = 20 * time.Second
 )
@@ -72,16 +74,19 @@ func (pl Planner) awaitSlotCopies(ctx context.Context, s *fsm.State, g fsm.Group
 	var missing []string
 	var fetched int64
 	hasWaited := false
-	lastProgress, stallLimit := time.Now(), slotCopyStallLimit
+	began := time.Now()
+	lastProgress, stallLimit := began, slotCopyStallLimit
 	if g.Op.By.Kind == fsm.AuthorNodeStop {
 		stallLimit = stopStallLimit
 	}
 	err := poll.Until(ctx, slotPollInterval, func() (bool, error) {
 		slots := slices.DeleteFunc(pl.listLogicalSlots(ctx, s, g), fsm.Slot.IsForTableSync)
-		var copies SlotCopies
-		if len(slots) > 0 {
-			copies, _ = CopySlots.Send(ctx, pl.Env.Router, s.Nodes[to], g.Epoch) // Without an answer, all are missing.
-		}
+		copies, _ := CopySlots.Send(ctx, pl.Env.Router, s.Nodes[to], g.Epoch) // Without an answer, all are missing.
+		// The copy of a slot that was just dropped would become a slot again.
+		awaitsDrop := time.Since(began) < min(slotDropLimit, stallLimit) && slices.ContainsFunc(copies.Usable,
+			func(name string) bool {
+				return !slices.ContainsFunc(slots, func(s fsm.Slot) bool { return s.Name == name })
+			})
 		missing = nil
 		for _, slot := range slots {
 			if !slices.Contains(copies.Usable, slot.Name) {
@@ -100,7 +105,7 @@ func (pl Planner) awaitSlotCopies(ctx context.Context, s *fsm.State, g fsm.Group
 		if time.Since(lastProgress) > stallLimit {
 			return true, unfit
 		}
-		return len(missing) == 0 && unfit == nil, nil
+		return len(missing) == 0 && unfit == nil && !awaitsDrop, nil
 	})
 	if err != nil || len(missing) == 0 || g.Op.Force || g.Op.By.Kind == fsm.AuthorNodeStop {
 		return err

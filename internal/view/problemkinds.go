@@ -447,6 +447,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{Advice: "drop the database, or add it to the setting databases"},
 		},
 		{
+			"log-discarded", Note, "disk-full", "keeps the newest copies, and reports this for a day",
+			NextStep{"find the role that floods the log, or send the log to another host", "matriarch logs NODE"},
+		},
+		{
 			"log-not-rotated", Note, "disk-full", "leaves the log as it is, and tries again every minute",
 			NextStep{"save the lines that you need, and then empty the log", "truncate -s 0 FILE"},
 		},

@@ -592,6 +592,10 @@ var problemCases = []struct {
 		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.HookFailed.With("patroni.on_start")) })),
 	},
 	{
+		"log-discarded", "work1-1: /log grows so fast that lines of the last day were deleted", 0,
+		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.LogDiscarded.With("/log")) })),
+	},
+	{
 		"log-not-rotated", "work1-1: could not rotate /log: permission denied", 0,
 		statusWith(editStandby(func(r *fsm.Report) {
 			r.Conditions.Add(fsm.LogNotRotated.With("/log", fs.ErrPermission))

@@ -114,6 +114,9 @@ func (s *sentinel) sendEvent(k Kind, reason string) {
 }
 
 func (s *sentinel) status() Status {
+	if s.guard.bound.Epoch.IsZero() { // Nothing may delay the fencing of a primary.
+		s.watchdog.testIfDue(Clock())
+	}
 	st := Status{
 		Instance: s.guard.instance, SentinelPID: os.Getpid(), Role: RoleNone, Epoch: s.guard.bound.Epoch,
 		Deadline: s.guard.reportedDeadline(), LastExit: s.lastExit,
@@ -253,7 +256,7 @@ func (s *sentinel) setWatchdog(r *WatchdogRequest) error {
 			"and the absolute path of the device")
 	}
 	if s.watchdog.dev == nil {
-		s.watchdog.problem = "" // A new configuration clears the last failure.
+		s.watchdog.problem, s.watchdog.isTested = "", false // A new configuration clears the last failure.
 	}
 	s.watchdog.WatchdogRequest = *r
 	return nil

@@ -216,7 +216,9 @@ func (d directory) isWorkingDirOf(pid int) bool {
 	}
 	// A server keeps running after its directory is deleted, and a recreated directory has another inode.
 	left, deleted := strings.CutSuffix(name, " (deleted)")
-	return left == d.path && (deleted || d.info == nil || err != nil) && isSameFile("/", procPath(pid, "root"))
+	// A directory that only this process cannot see may be another node's, in another mount namespace.
+	isHidden := d.info == nil && isSameFile("/proc/self/ns/mnt", procPath(pid, "ns/mnt"))
+	return left == d.path && (deleted || isHidden || err != nil) && isSameFile("/", procPath(pid, "root"))
 }
 
 // signal sends a signal to the process, but never to a later process that reuses the PID. It returns nil if the process

@@ -1,9 +1,12 @@
 package fence
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
+	"path/filepath"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -40,15 +43,16 @@ type WatchdogRequest struct {
 type WatchdogStatus struct {
 	WatchdogRequest
 	State       WatchdogState `json:"state"`
-	TimeoutMS   int64         `json:"timeout_ms,omitempty"` // the device's, while it is open
+	TimeoutMS   int64         `json:"timeout_ms,omitempty"` // the device's, once it is known
 	Problem     string        `json:"problem,omitempty"`
 	Unstoppable bool          `json:"stuck,omitempty"` // The driver cannot be stopped (nowayout).
 }
 
 const (
-	// watchdogTimeout is the timeout that the sentinel requests. The device may support only longer timeouts.
-	watchdogTimeout = 2 * time.Second
-	pingInterval    = 400 * time.Millisecond
+	// watchdogTimeout is the shortest timeout that the sentinel requests. The device may support only longer ones.
+	watchdogTimeout        = 2 * time.Second
+	longestWatchdogTimeout = time.Minute
+	pingInterval           = 400 * time.Millisecond
 	// Pings must stop one timeout before the lease deadline. During the last finalPingWindow before that point they are
 	// more frequent, so that fencing has almost the whole timeout to finish before the reset.
 	finalPingWindow     = 100 * time.Millisecond
@@ -99,7 +103,8 @@ type watchdog struct {
 	timeout     time.Duration
 	lastPing    Stamp
 	problem     string
-	failedAt    Stamp // when arming last failed
+	failedAt    Stamp // when arming or a test last failed
+	isTested    bool  // The device has accepted a timeout, or cannot be tested.
 	unstoppable bool  // the driver cannot be stopped, so pings continue indefinitely
 }
 
@@ -124,6 +129,25 @@ func (w *watchdog) arm(now, deadline Stamp) error {
 }
 
 func (w *watchdog) tryArm(now, deadline Stamp) error {
+	err := w.openWithTimeout()
+	switch {
+	case err != nil:
+	case !mayPing(now, deadline, w.timeout):
+		err = fmt.Errorf("the watchdog's shortest timeout is %v, which is too long for a lease that expires in %v: "+
+			"raise the ttl setting", w.timeout, deadline.Until(now).Round(time.Millisecond))
+	default:
+		w.unstoppable = false
+		err = w.dev.ping()
+		w.lastPing = now
+	}
+	if err != nil {
+		w.disarm(now)
+	}
+	return err
+}
+
+// openWithTimeout opens the device, and gives it the shortest timeout that it accepts.
+func (w *watchdog) openWithTimeout() error {
 	if w.dev == nil {
 		dev, err := w.open(w.Device)
 		if err != nil {
@@ -134,24 +158,43 @@ func (w *watchdog) tryArm(now, deadline Stamp) error {
 		w.dev = dev
 	}
 	took, err := w.dev.setTimeout(watchdogTimeout)
+	for d := watchdogTimeout; errors.Is(err, unix.EINVAL) && d < longestWatchdogTimeout; d += time.Second {
+		took, err = w.dev.setTimeout(d + time.Second) // Linux refuses a timeout below the driver's minimum.
+	}
 	switch {
 	case err != nil:
-		err = fmt.Errorf("could not set the watchdog's timeout: %w", err)
+		return fmt.Errorf("could not set the watchdog's timeout: %w", err)
 	case took < time.Second:
-		err = fmt.Errorf("could not set the watchdog's timeout: the device reports %v, but at least 1s is required",
+		return fmt.Errorf("could not set the watchdog's timeout: the device reports %v, but at least 1s is required",
 			took)
-	case !mayPing(now, deadline, took):
-		err = fmt.Errorf("the watchdog's shortest timeout is %v, which is too long for a lease that expires in %v: "+
-			"raise the ttl setting", took, deadline.Until(now).Round(time.Millisecond))
-	default:
-		w.timeout, w.unstoppable = took, false
-		err = w.dev.ping()
-		w.lastPing = now
 	}
-	if err != nil {
-		w.disarm(now)
+	w.timeout = took
+	return nil
+}
+
+// testIfDue opens an unused device for a moment, so that its faults are known before a promotion. It repeats a failed
+// test. It leaves a device alone that could not be stopped again.
+func (w *watchdog) testIfDue(now Stamp) {
+	hasJustFailed := w.problem != "" && w.failedAt.Add(failureReportPeriod).Until(now) > 0
+	if w.Mode == "" || w.Mode == WatchdogOff || w.dev != nil || w.isTested || hasJustFailed {
+		return
 	}
-	return err
+	w.problem, w.isTested = "", true
+	if hasUnstoppableWatchdog() {
+		return
+	}
+	if err := w.openWithTimeout(); err != nil {
+		w.problem, w.failedAt, w.isTested = err.Error(), now, false
+	}
+	w.disarm(now)
+}
+
+func hasUnstoppableWatchdog() bool {
+	flags, _ := filepath.Glob("/sys/class/watchdog/*/nowayout") // The pattern is valid.
+	return slices.ContainsFunc(flags, func(path string) bool {
+		value, _ := os.ReadFile(path)
+		return string(value) == "1\n"
+	})
 }
 
 // armed reports whether the watchdog currently enforces a server's lease deadline.
@@ -221,18 +264,18 @@ func (w *watchdog) close() {
 	w.dev = nil
 }
 
-// status returns the watchdog's state, or nil if the watchdog is off. It checks a closed device with access(2) only,
-// because opening the device would arm it.
+// status returns the watchdog's state, or nil if the watchdog is off. It checks a closed device with access(2) only.
 func (w *watchdog) status(now Stamp) *WatchdogStatus {
 	if w.Mode == "" || w.Mode == WatchdogOff {
 		return nil
 	}
 	st := WatchdogStatus{
 		WatchdogRequest: w.WatchdogRequest, State: WatchdogIdle, Problem: w.problem, Unstoppable: w.unstoppable,
+		TimeoutMS: w.timeout.Milliseconds(),
 	}
 	switch {
 	case w.dev != nil:
-		st.State, st.TimeoutMS = WatchdogArmed, w.timeout.Milliseconds()
+		st.State = WatchdogArmed
 	case st.Problem != "" && w.failedAt.Add(failureReportPeriod).Until(now) > 0:
 		st.State = WatchdogFailed
 	default:
@@ -262,7 +305,8 @@ func (k kernelWatchdog) ping() error {
 
 func (k kernelWatchdog) setTimeout(d time.Duration) (time.Duration, error) {
 	fd := int(k.f.Fd())
-	if err := unix.IoctlSetPointerInt(fd, unix.WDIOC_SETTIMEOUT, int(d/time.Second)); err != nil {
+	err := unix.IoctlSetPointerInt(fd, unix.WDIOC_SETTIMEOUT, int(d/time.Second))
+	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) { // Some devices have a fixed timeout.
 		return 0, fmt.Errorf("WDIOC_SETTIMEOUT: %w", err)
 	}
 	took, err := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMEOUT)

@@ -41,6 +41,7 @@ func (d fileDevice) abandon() { _ = d.f.Close() }
 // fakeDevice is a watchdog device that records the times of its pings.
 type fakeDevice struct {
 	timeout          time.Duration // the result of setTimeout
+	minimum          time.Duration // The device refuses shorter timeouts.
 	nowayout, broken bool
 	pings            []Stamp
 	open             bool
@@ -54,7 +55,14 @@ func (f *fakeDevice) ping() error {
 	f.pings = append(f.pings, *f.now)
 	return nil
 }
-func (f *fakeDevice) setTimeout(time.Duration) (time.Duration, error) { return f.timeout, nil }
+
+func (f *fakeDevice) setTimeout(d time.Duration) (time.Duration, error) {
+	if d < f.minimum {
+		return 0, unix.EINVAL
+	}
+	return max(f.timeout, f.minimum), nil
+}
+
 func (f *fakeDevice) disarm() error {
 	if f.nowayout {
 		return unix.EBUSY
@@ -101,6 +109,7 @@ func TestArm(t *testing.T) {
 			WatchdogAutomatic, &fakeDevice{timeout: 10 * time.Second}, 5, false, false,
 		},
 		{"longer timeout, longer lease", WatchdogRequired, &fakeDevice{timeout: 10 * time.Second}, 15, true, false},
+		{"a minimum timeout", WatchdogRequired, &fakeDevice{minimum: 5 * time.Second}, 15, true, false},
 		{"required, no timeout", WatchdogRequired, &fakeDevice{}, 5, false, true},
 		{"required, broken", WatchdogRequired, &fakeDevice{timeout: 2 * time.Second, broken: true}, 5, false, true},
 	} {
@@ -127,6 +136,21 @@ func TestArm(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestUnusableWatchdogIsReportedBeforePromotion(t *testing.T) {
+	dev := &fakeDevice{minimum: time.Hour}
+	w := newTestWatchdog(WatchdogRequired, dev)
+	w.Device = os.DevNull
+	w.testIfDue(at(0))
+	require.Contains(t, w.status(at(0)).Problem, "could not set the watchdog's timeout")
+	require.False(t, dev.open)
+
+	dev.minimum = 3 * time.Second
+	w.testIfDue(at(60))
+	require.Equal(t, WatchdogIdle, w.status(at(60)).State)
+	require.EqualValues(t, 3000, w.status(at(60)).TimeoutMS)
+	require.False(t, dev.open)
 }
 
 // TestWatchdogResetsByDeadline checks that the watchdog never resets the machine later than the lease deadline, and

@@ -29,6 +29,33 @@ func (pm *Postmaster) Disconnect(remoteAddrs []netip.AddrPort) (n int, err error
 	return n, errutil.Wrap(err, "could not close PostgreSQL's connections to %v", remoteAddrs)
 }
 
+// DisconnectSession shuts down the sockets of one session, and reports whether it could. That ends a backend which is
+// sending an error to a client that does not read, and which handles no signal meanwhile. It needs what Disconnect needs.
+func (pm *Postmaster) DisconnectSession(pid int) (isDone bool) {
+	process, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return false
+	}
+	defer unix.Close(process)
+	if !pm.TerminateSession(pid) {
+		return false
+	}
+	_ = pm.host.Account.Do(func() error { // The result says whether it has worked.
+		p, err := procfs.NewProc(pid)
+		fds, _ := p.FileDescriptors()
+		for _, fd := range fds {
+			if socket, err := pidfdGetfd(process, int(fd), 0); err == nil {
+				// On PostgreSQL 14, all backends share a datagram socket.
+				kind, _ := unix.GetsockoptInt(socket, unix.SOL_SOCKET, unix.SO_TYPE)
+				isDone = kind == unix.SOCK_STREAM && unix.Shutdown(socket, unix.SHUT_RDWR) == nil || isDone
+				_ = unix.Close(socket)
+			}
+		}
+		return err
+	})
+	return isDone
+}
+
 func disconnect(parent int, remoteAddrs []netip.AddrPort) (n int, err error) {
 	sockets, err := findSocketsTo(remoteAddrs)
 	if err != nil || len(sockets) == 0 {

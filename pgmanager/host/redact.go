@@ -12,13 +12,18 @@ import (
 const (
 	hiddenValue = "(hidden)" // stands in for a value in a report
 	omitted     = "..."      // stands in for a value in a message of PostgreSQL
+
+	visibleName = `(?:parameter "[\w.]*"|(?:file|directory|library|link|location|address|to) "[^"=]*[/.][^"=]*")`
 )
 
 var (
 	// quotedValue matches the value in a message about an invalid parameter, or about a syntax error in a file.
 	quotedValue = regexp.MustCompile(`(parameter "[^"]*": |near token )".*"`)
-	// beforeValue matches the start of a message, up to its first quoted string that is not the name of a parameter.
-	beforeValue = regexp.MustCompile(`^(?:[^"]*parameter "[\w.]*")*[^"]*`)
+	// beforeValue matches the start of a message, up to its first quoted string that names neither a parameter, nor a
+	// path, nor an address.
+	beforeValue = regexp.MustCompile(`^(?:[^"]*` + visibleName + `)*[^"]*`)
+	// beforeValueOrLibrary also accepts the name of a library without a directory.
+	beforeValueOrLibrary = regexp.MustCompile(`^(?:[^"]*(?:` + visibleName + `|access file "[\w-]*"))*[^"]*`)
 )
 
 // omitParameterValue removes the value from a message in which PostgreSQL refuses a parameter.
@@ -26,10 +31,13 @@ func omitParameterValue(message string) string {
 	return quotedValue.ReplaceAllString(message, `$1"`+omitted+`"`)
 }
 
-// OmitQuoted replaces the quoted strings in a PostgreSQL error message with "...", but keeps quoted parameter names.
-// The messages of a failed start quote parameter values, such as library and file names, which may be secret.
-func OmitQuoted(message string) string {
+// OmitQuoted replaces the quoted strings in a PostgreSQL error message with "...", but keeps paths and the names of
+// parameters. The messages of a failed start quote parameter values, such as commands, which may be secret.
+func (c Config) OmitQuoted(message string) string {
 	start := beforeValue.FindString(message)
+	if c.IsValueVisible != nil && c.IsValueVisible("shared_preload_libraries") {
+		start = beforeValueOrLibrary.FindString(message)
+	}
 	first, last := len(start), strings.LastIndexByte(message, '"')
 	if first >= len(message) {
 		return message

@@ -55,6 +55,7 @@ func (c *Checker) Check(ctx context.Context, needs []fsm.HostNeed) (faults fsm.C
 	if err != nil {
 		return nil, err
 	}
+	faults.Add(c.checkTablespaces()...)
 	for _, need := range needs {
 		users := coded.Database(need.Users)
 		if c.isMissing(ctx, dirs, need) {
@@ -95,6 +96,20 @@ func (c *Checker) checkDefaultCollations(ctx context.Context, conn *pgx.Conn) (f
 		return nil
 	})
 	return faults, err
+}
+
+// checkTablespaces finds the tablespaces whose files have vanished while the server was running.
+func (c *Checker) checkTablespaces() (faults fsm.Conditions) {
+	h := c.Sessions.Host
+	links, _ := h.Account.ReadDir(h.DataPath("pg_tblspc")) // The health check reports an unreadable data directory.
+	for _, link := range links {
+		entries, err := h.Account.ReadDir(h.DataPath("pg_tblspc", link.Name()) + "/")
+		hasFiles := slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return strings.HasPrefix(e.Name(), "PG_") })
+		if !hasFiles && (err == nil || errors.Is(err, fs.ErrNotExist)) {
+			faults.Add(fsm.HostNeedMissing.With("pg_tblspc", fsm.NeedTablespace, link.Name()))
+		}
+	}
+	return faults
 }
 
 // directories says where the server looks for files.

@@ -2,6 +2,7 @@ package hostcheck_test
 
 import (
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -52,6 +53,17 @@ func TestMissingFilesAndLocalesAreFound(t *testing.T) {
 		fsm.HostNeedMissing.With("shop (collation local)", fsm.NeedLocale, "xx_XX.UTF-8"),
 		fsm.HostNeedMissing.With("shop (extension plpgsql)", fsm.NeedLibrary, "$libdir/gone"),
 		fsm.HostNeedMissing.With("shop (dictionary words)", fsm.NeedTextSearchFile, "gone.stop"),
+	}, findFaults(t, p))
+}
+
+func TestVanishedTablespacesAndPreloadedLibrariesAreFound(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE ROLE shop")
+	p.SQL(`ALTER ROLE shop SET session_preload_libraries = plpgsql, '$libdir/gone'`)
+	p.Must(os.Symlink("/nowhere", p.Host.DataPath("pg_tblspc", "20001")))
+	require.Equal(t, fsm.Conditions{
+		fsm.HostNeedMissing.With("pg_tblspc", fsm.NeedTablespace, "20001"),
+		fsm.HostNeedMissing.With("postgres (session_preload_libraries)", fsm.NeedLibrary, "$libdir/gone"),
 	}, findFaults(t, p))
 }
 

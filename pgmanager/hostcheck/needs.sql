@@ -32,6 +32,11 @@ SELECT 'library', probin, '', 0, coalesce((
 FROM (SELECT DISTINCT ON (probin) tableoid, oid, proname, probin FROM pg_proc
   WHERE oid >= 16384 AND probin <> '' ORDER BY probin, oid) p
 UNION
+-- All databases share this catalog, so only one lists it.
+SELECT 'library', btrim(name, ' "'), '', 0, split_part(setting, '=', 1)
+FROM pg_db_role_setting, unnest(setconfig) setting, string_to_table(substring(setting FROM '=(.*)'), ',') name
+WHERE current_database() = 'postgres' AND starts_with(setting, 'session_preload_libraries=') AND btrim(name, ' "') <> ''
+UNION
 SELECT 'text search file', m[2] || CASE m[1] WHEN 'afffile' THEN '.affix' WHEN 'stopwords' THEN '.stop'
   WHEN 'synonyms' THEN '.syn' WHEN 'rules' THEN '.rules'
   ELSE CASE tmplname WHEN 'thesaurus' THEN '.ths' ELSE '.dict' END END, '', 0, 'dictionary ' || dictname

@@ -22,9 +22,11 @@ import (
 var needsSQL string
 
 // databasesSQL lists the databases with the number of rows that were written in each, including its catalogs. A name is
-// read as bytes, because it can have any encoding.
-const databasesSQL = `SELECT oid, replace(datname::text, E'\\', E'\\\\')::bytea, pg_stat_get_db_tuples_inserted(oid) +
-		pg_stat_get_db_tuples_updated(oid) + pg_stat_get_db_tuples_deleted(oid)
+// read as bytes, because it can have any encoding. The shared catalogs, which have the OID 0, count for postgres.
+const databasesSQL = `SELECT oid, replace(datname::text, E'\\', E'\\\\')::bytea, (
+		SELECT sum(pg_stat_get_db_tuples_inserted(id) + pg_stat_get_db_tuples_updated(id) +
+			pg_stat_get_db_tuples_deleted(id))::int8
+		FROM unnest(ARRAY[oid, CASE datname WHEN 'postgres' THEN 0::oid END]) id)
 	FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY datname`
 
 const (

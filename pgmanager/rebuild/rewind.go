@@ -355,6 +355,9 @@ func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 	}
 	restore := []string{"--restore-target-wal"}
 	if r.Host.ConfigFile() != r.Host.DataPath("postgresql.conf") {
+		if r.Host.Tools().Version.Major() < 15 { // This version has no such option, so fetchRemovedWAL must do.
+			return nil, nil
+		}
 		restore = append(restore, "--config-file="+r.Host.ConfigFile())
 	}
 	return restore, nil

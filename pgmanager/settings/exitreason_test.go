@@ -56,8 +56,29 @@ func TestExitReason(t *testing.T) {
 			"requested timeline 5 is not a child", true,
 		},
 		{
-			"a path twice", begin + `x FATAL:  could not load library "/a": /a: bad`,
-			`could not load library "...": ...: bad`, true,
+			"a path", begin + `x FATAL:  could not load library "/a": /a: bad`,
+			`could not load library "/a": /a: bad`, true,
+		},
+		{
+			"a tablespace",
+			begin + "x FATAL:  directory \"/mnt/fast disk\" does not exist\nx HINT:  Create this directory.\n" +
+				"x CONTEXT:  WAL redo\nx LOG:  shutting down\nx HINT:  Another hint.\n",
+			`directory "/mnt/fast disk" does not exist; HINT: Create this directory.`, true,
+		},
+		{
+			"a detail", begin + "x FATAL:  recovery aborted\nx DETAIL:  max_connections = 5 is too low.\n",
+			"recovery aborted; DETAIL: max_connections = 5 is too low.", true,
+		},
+		{
+			"a port in use",
+			begin + "x LOG:  could not bind IPv4 address \"0.0.0.0\": Address already in use\nx HINT:  Is another?\n" +
+				"x WARNING:  could not create listen socket for \"*\"\nx FATAL:  could not create any TCP/IP sockets\n",
+			`could not bind IPv4 address "0.0.0.0": Address already in use; could not create any TCP/IP sockets; ` +
+				"HINT: Is another?", true,
+		},
+		{
+			"a command", begin + "x FATAL:  command \"/bin/echo secret\" failed\n" +
+				"x DETAIL:  The failed archive command was: secret\n", `command "..." failed`, true,
 		},
 		{
 			"a value", begin + `x FATAL:  bad value for parameter "a": "b"c"d"`,

@@ -61,7 +61,7 @@ func (b *goodStart) revertedSettings(cfg host.Config) fsm.Condition {
 	for _, name := range slices.Sorted(maps.Keys(b.Rejected)) {
 		names = append(names, name+" = "+cfg.ReportableValue(name, pgformat.QuoteSetting(b.Rejected[name])))
 	}
-	return fsm.SettingsReverted.With(coded.Parameter(strings.Join(names, ", ")), b.Revision, host.OmitQuoted(b.Error))
+	return fsm.SettingsReverted.With(coded.Parameter(strings.Join(names, ", ")), b.Revision, cfg.OmitQuoted(b.Error))
 }
 
 // fallbackStart describes an attempt to start PostgreSQL with the last parameter values that worked, after a start with
@@ -99,7 +99,7 @@ func (s *Startup) fallbackValues(ctx context.Context) map[string]string {
 	}
 	dropUnneededFallbacks(ctx, s.Host, values, files)
 	crash, fatal := s.readExitReason()
-	s.fallback.Store(&fallbackStart{values, cmp.Or(fatal, crash)})
+	s.fallback.Store(&fallbackStart{values, cmp.Or(fatal.text, crash.text)})
 	return values
 }
 

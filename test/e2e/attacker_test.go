@@ -119,6 +119,9 @@ func (a *attackTarget) waitSettled(t *testing.T) (works bool) {
 		case st.Self.LastFailure != "":
 			outcome = st.Self.LastFailure
 			return nil
+		case st.Self.Rule == "R139": // The node reports that its data directory has vanished.
+			outcome = st.Self.Reason
+			return nil
 		case a.countStarts()-a.startsBefore > 2: // The server log has the reason, unless the attacker replaced it.
 			outcome = "PostgreSQL exits after every start"
 			return nil

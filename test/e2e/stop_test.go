@@ -117,6 +117,8 @@ func TestSuspendedPrimaryStopsCleanly(t *testing.T) {
 	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	setSettings(t, c, "ttl=20s")
+	mustRun(t, nodes[0], "restart", "--yes") // A lease keeps the TTL of its grant.
+	c.WaitHealthy()
 	p := c.WaitPrimary(0)
 	p.Exec(cluster.Database, "CREATE UNLOGGED TABLE kept AS SELECT 1 AS n")
 	for _, n := range others(nodes, p) {

@@ -1,6 +1,7 @@
 package pgadapter
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -40,10 +41,8 @@ func (ob *Observer) findFalseStandby(
 		ob.log.Error("commits do not wait for the synchronous standbys: a false standby has confirmed future WAL")
 		return &fsm.FalseStandby{}
 	}
-	set := t.Group.Sync.Target()
-	isReplicated := countFlushed(t, set.S, o, o.Flushed.LSN) >= set.K
-	if ob.commits.admitTest(time.Now(), o.SnapshotXmax, isReplicated) {
-		go ob.testCommits(context.WithoutCancel(ctx), set.K, conditions)
+	if ob.commits.admitTest(time.Now(), o.SnapshotXmax) {
+		go ob.testCommits(context.WithoutCancel(ctx), t.Group.Sync.Target().K, conditions)
 	}
 	return nil
 }
@@ -86,18 +85,16 @@ type commitVerifier struct {
 
 	// Only the agent's main loop uses these fields.
 	testedAt     time.Time
-	verifiedXmax int64 // The transactions below this ID are on the standbys, or have already led to a test.
+	verifiedXmax int64 // The transactions below this ID have already led to a test, or belong to one.
 }
 
-// admitTest reports whether a test must begin now. That is so only if a transaction has ended that the synchronous
-// standbys may not have, so an idle server is never tested. The argument isReplicated says that they have all WAL.
-func (v *commitVerifier) admitTest(now time.Time, xmax int64, isReplicated bool) bool {
-	if isReplicated {
-		v.verifiedXmax = xmax
-	}
-	if xmax == v.verifiedXmax || now.Sub(v.testedAt) < commitTestInterval || !v.isTesting.CompareAndSwap(false, true) {
+// admitTest reports whether a test must begin now. That is so only if a transaction other than the last test's has
+// ended, so an idle server is never tested.
+func (v *commitVerifier) admitTest(now time.Time, xmax int64) bool {
+	v.verifiedXmax = cmp.Or(v.verifiedXmax, xmax)
+	if xmax == v.verifiedXmax || xmax == v.verifiedXmax-1 || now.Sub(v.testedAt) < commitTestInterval || !v.isTesting.CompareAndSwap(false, true) {
 		return false
 	}
-	v.testedAt, v.verifiedXmax = now, xmax
+	v.testedAt, v.verifiedXmax = now, xmax+1
 	return true
 }

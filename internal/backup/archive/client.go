@@ -40,7 +40,7 @@ type response struct {
 
 // These are the exit codes of the archive_command and the restore_command. For PostgreSQL, 1 to 125 means a failure to
 // retry, or a missing file. After a higher code PostgreSQL's archiver process exits and is restarted within 10 seconds,
-// and a server that is stopping does not wait for that process.
+// and a server that is stopping does not wait for that process. A higher code of the restore_command ends the server.
 const (
 	exitFailure = 1
 	exitAbort   = 130
@@ -90,16 +90,20 @@ func parseRequest(args []string) (request, error) {
 }
 
 func sendRequest(ctx context.Context, socket string, r request) response {
+	unanswered := exitAbort // A restore or a clone would take an ordinary failure for the end of the WAL.
+	if r.Operation == opGet {
+		unanswered = exitFailure // A standby asks again.
+	}
 	var d net.Dialer
 	c, err := d.DialContext(ctx, "unix", socket)
 	for begin := time.Now(); err != nil && time.Since(begin) <= dialTimeout; {
 		if !poll.Sleep(ctx, dialTimeout/10) {
-			return response{Code: exitAbort}
+			return response{Code: unanswered}
 		}
 		c, err = d.DialContext(ctx, "unix", socket)
 	}
 	if err != nil {
-		return response{exitAbort, fmt.Sprintf("could not connect to the Matriarch agent (%v): "+
+		return response{unanswered, fmt.Sprintf("could not connect to the Matriarch agent (%v): "+
 			"PostgreSQL will retry; check 'systemctl status matriarch'", err)}
 	}
 	defer c.Close()
@@ -110,7 +114,7 @@ func sendRequest(ctx context.Context, socket string, r request) response {
 		err = json.NewDecoder(c).Decode(&a)
 	}
 	if err != nil {
-		return response{exitAbort, "lost the connection to the Matriarch agent: PostgreSQL will retry"}
+		return response{unanswered, "lost the connection to the Matriarch agent: PostgreSQL will retry"}
 	}
 	return a
 }

@@ -40,11 +40,12 @@ func (c Commands) Push(ctx context.Context, name, path string) error {
 	return nil
 }
 
-// Get runs the restore_command. Any nonzero exit code yields backup.ErrMissing, because such a command does not
-// distinguish a missing file from an unreachable archive.
+// Get runs the restore_command. As for PostgreSQL, an exit code from 1 to 125 yields backup.ErrMissing, because such a
+// command does not distinguish a missing file from an unreachable archive. The others mean a signal or a missing program.
 func (c Commands) Get(ctx context.Context, name, path string) error {
 	err := c.runShell(ctx, "restore_command", pgformat.ExpandCommand(c.Restore, name, path, ""))
-	if _, exited := errors.AsType[*exec.ExitError](err); exited && ctx.Err() == nil {
+	exit, hasExited := errors.AsType[*exec.ExitError](err)
+	if hasExited && exit.ExitCode() > 0 && exit.ExitCode() <= 125 && ctx.Err() == nil {
 		return fmt.Errorf("%w: %w", backup.ErrMissing, err)
 	}
 	return err

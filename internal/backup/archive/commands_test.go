@@ -73,3 +73,17 @@ func TestCommands(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, d)
 }
+
+func TestOnlyOrdinaryExitCodesMeanMissing(t *testing.T) {
+	for command, isMissing := range map[string]bool{"exit 1": true, "exit 125": true, "/nowhere": false, "kill $$": false} {
+		err := Commands{Restore: command, DataDir: t.TempDir(), Runner: runner{}}.Get(t.Context(), "name", "path")
+		require.Error(t, err, command)
+		require.Equal(t, isMissing, errors.Is(err, backup.ErrMissing), command)
+	}
+}
+
+func TestStandbyOutlivesItsAgent(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "none")
+	require.Equal(t, exitFailure, sendRequest(t.Context(), socket, request{Operation: opGet}).Code)
+	require.Equal(t, exitAbort, sendRequest(t.Context(), socket, request{Operation: opRestore}).Code)
+}

@@ -261,6 +261,10 @@ func checkSites(f Facts, r *report) {
 }
 
 func checkReachability(f Facts, r *report) {
+	if f.LacksAdvertisedAddress {
+		r.warn("unless NAT forwards it, correct the advertised addresses in the configuration, and run 'matriarch reload'",
+			"this host does not have the address that it advertises, %s", f.Config.Advertise)
+	}
 	for _, x := range f.Endpoints {
 		switch {
 		case x.Err != "":

@@ -27,6 +27,9 @@ type Facts struct {
 	MemoryBytes uint64
 	Limits      map[string]ResourceLimit // resource limits, by their name in /proc/PID/limits
 	Lookups     []NameLookup
+	// LacksAdvertisedAddress means that no network interface of this host has the address in the key advertise.
+	LacksAdvertisedAddress bool
+
 	Watchdog    Watchdog
 	Permissions []FilePermissions
 	Certs       []Cert

@@ -211,6 +211,7 @@ func gatherNetwork(ctx context.Context, m Machine, f *Facts) {
 			})
 		})
 	}
+	wg.Go(func() { f.LacksAdvertisedAddress = isForeignAddress(ctx, f.Config.Advertise) })
 	for i := range f.Endpoints {
 		r := &f.Endpoints[i]
 		wg.Go(func() {
@@ -219,6 +220,18 @@ func gatherNetwork(ctx context.Context, m Machine, f *Facts) {
 		})
 	}
 	wg.Wait()
+}
+
+// isForeignAddress reports whether the kernel refuses to listen on the host of an address, because it does not have it.
+func isForeignAddress(ctx context.Context, address string) bool {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	host, _, _ := net.SplitHostPort(address)
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(host, "0"))
+	if err == nil {
+		_ = l.Close()
+	}
+	return errors.Is(err, syscall.EADDRNOTAVAIL)
 }
 
 // timeProbe runs a probe with a timeout, and returns its duration and the text of its error.

@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -23,6 +25,9 @@ const (
 	// rotations would delete a history that the operator may need.
 	maxCopyBytes = 1 << 30
 	keptCopies   = 4
+	// Any role can flood PostgreSQL's log. Up to maxCopies are therefore kept for recentAge, if half of the disk is free.
+	maxCopies = 20
+	recentAge = 24 * time.Hour
 
 	sizeCheckInterval  = 2 * time.Second
 	rotationRetryDelay = time.Minute
@@ -36,8 +41,16 @@ type Rotator struct {
 	StateDir  string
 	ServerLog string         // It is rotated only if it is in StateDir. Elsewhere, it belongs to the operator's tools.
 	Server    osuser.Account // This account owns ServerLog.
+	Log       *slog.Logger
 
 	failures atomic.Pointer[fsm.Conditions]
+	lastLoss atomic.Pointer[logLoss]
+}
+
+// logLoss records that a rotation has deleted a recent copy.
+type logLoss struct {
+	path string
+	at   time.Time
 }
 
 // Run rotates the logs until ctx ends. It blocks while the disk hangs, so the caller should not wait for it.
@@ -58,6 +71,15 @@ func (r *Rotator) ListFailures() fsm.Conditions {
 	return nil
 }
 
+// ListConditions adds to ListFailures that a recent copy was deleted within the last day.
+func (r *Rotator) ListConditions() fsm.Conditions {
+	found := slices.Clone(r.ListFailures())
+	if loss := r.lastLoss.Load(); loss != nil && time.Since(loss.at) < recentAge {
+		found.Add(fsm.LogDiscarded.With(loss.path))
+	}
+	return found
+}
+
 // rotateLogs rotates each log that has reached the size limit.
 func (r *Rotator) rotateLogs(limit int64) {
 	var failures fsm.Conditions
@@ -66,7 +88,7 @@ func (r *Rotator) rotateLogs(limit int64) {
 		if info, err := r.Server.Stat(path); err != nil || info.Size() < limit {
 			return
 		}
-		if err := rotateFile(path, owner); err != nil {
+		if err := r.rotateFile(path, owner); err != nil {
 			failures.Add(fsm.LogNotRotated.With(path, err))
 		}
 	}
@@ -79,7 +101,7 @@ func (r *Rotator) rotateLogs(limit int64) {
 
 // rotateFile moves the content of a log to a new file with the suffix ".1". It skips a log that another process has
 // locked, as the entry point of a container does.
-func rotateFile(path string, owner osuser.Account) error {
+func (r *Rotator) rotateFile(path string, owner osuser.Account) error {
 	if err := osuser.CheckOnlyRootCanChange(filepath.Dir(path)); err != nil {
 		return err
 	}
@@ -105,7 +127,7 @@ func rotateFile(path string, owner osuser.Account) error {
 		return errCopyTooLarge
 	}
 	return osuser.WithOwnRights(func() error {
-		if err := renumberCopies(path); err != nil {
+		if err := r.renumberCopies(path, disk.Bavail > disk.Blocks/2); err != nil {
 			return err
 		}
 		if err := copyAndTruncate(log, info, content); err != nil {
@@ -116,15 +138,26 @@ func rotateFile(path string, owner osuser.Account) error {
 	})
 }
 
-// renumberCopies frees the suffix ".1", and overwrites the oldest copy. It does nothing if that suffix is free, so that
-// repeated failures do not delete one copy after another.
-func renumberCopies(path string) error {
+// renumberCopies frees the suffix ".1", and deletes the copies that are too many. It does nothing if that suffix is
+// free, so that repeated failures do not delete one copy after another.
+func (r *Rotator) renumberCopies(path string, hasRoom bool) error {
 	if _, err := os.Lstat(path + rotatedSuffix); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	for n := keptCopies; n > 1; n-- {
-		err := os.Rename(fmt.Sprintf("%s.%d", path, n-1), fmt.Sprintf("%s.%d", path, n))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	for n := maxCopies; n > 0; n-- {
+		name := fmt.Sprintf("%s.%d", path, n)
+		info, err := os.Lstat(name)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		isRecent := err == nil && time.Since(info.ModTime()) < recentAge
+		if n < keptCopies || isRecent && hasRoom && n < maxCopies {
+			err = os.Rename(name, fmt.Sprintf("%s.%d", path, n+1))
+		} else if err = os.Remove(name); err == nil && isRecent {
+			r.Log.Warn("deleted a copy of a log that was less than a day old", "file", name, "until", info.ModTime())
+			r.lastLoss.Store(&logLoss{path, time.Now()})
+		}
+		if err != nil {
 			return err
 		}
 	}

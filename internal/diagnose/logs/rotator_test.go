@@ -2,11 +2,13 @@ package logs
 
 import (
 	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strconv"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -19,7 +21,7 @@ import (
 func newRotator(t *testing.T) (*Rotator, config.Config) {
 	t.Helper()
 	cfg := enterNodeDir(t)
-	r := &Rotator{StateDir: cfg.StateDir, ServerLog: cfg.PostgreSQL.LogFile}
+	r := &Rotator{StateDir: cfg.StateDir, ServerLog: cfg.PostgreSQL.LogFile, Log: slog.New(slog.DiscardHandler)}
 	appendText(t, "stderr", "")
 	if os.Geteuid() == 0 {
 		r.Server = osuser.Nobody()
@@ -41,6 +43,19 @@ func expectFiles(t *testing.T, pattern string, want ...string) {
 	require.Equal(t, want, got)
 }
 
+func TestFloodDeletesRecentCopiesOnlyWithReport(t *testing.T) {
+	for hasRoom, kept := range map[bool]int{true: maxCopies, false: keptCopies} {
+		r, _ := newRotator(t)
+		for range kept {
+			require.NoError(t, r.renumberCopies(r.ServerLog, hasRoom))
+			appendText(t, "stderr.1", "flood")
+		}
+		require.Empty(t, r.ListConditions())
+		require.NoError(t, r.renumberCopies(r.ServerLog, hasRoom))
+		require.Equal(t, fsm.Conditions{fsm.LogDiscarded.With(r.ServerLog)}, r.ListConditions())
+	}
+}
+
 func TestRotationKeepsRecentCopies(t *testing.T) {
 	r, _ := newRotator(t)
 	for i := range 6 {
@@ -48,10 +63,12 @@ func TestRotationKeepsRecentCopies(t *testing.T) {
 			appendText(t, path, strconv.Itoa(i)+"\n")
 		}
 		r.rotateLogs(2)
+		long := time.Now().Add(-2 * recentAge)
+		failOn(t, os.Chtimes("stderr.1", long, long), os.Chtimes("sentinel.log.1", long, long))
 	}
 	appendText(t, "stderr", "x")
 	r.rotateLogs(2)
-	require.Empty(t, r.ListFailures())
+	require.Empty(t, r.ListConditions())
 	expectFiles(t, "stderr*", "x", "5\n", "4\n", "3\n", "2\n")
 	expectFiles(t, "sentinel.log*", "", "5\n", "4\n", "3\n", "2\n")
 

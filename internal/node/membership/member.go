@@ -126,9 +126,15 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 	if m.CheckNotDuplicate(ctx, have.Peer) != nil {
 		return true // The original node keeps its address, and WatchForDuplicate ends this process.
 	}
+	put := fsm.NodePut{Node: want}
+	for _, other := range s.ListNodesAtAddressOf(want) {
+		if _, err := m.askIdentity(ctx, other.ID, other.Peer); err != nil { // A node that answers keeps its address.
+			put.Displaces = append(put.Displaces, other.ID)
+		}
+	}
 	pctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	res, err := m.Env.Consensus.Submit(pctx, fsm.NodePut{Node: want})
+	res, err := m.Env.Consensus.Submit(pctx, fsm.WithoutNewerFields(put, s.Cluster.ActiveProtocol))
 	if err != nil || !res.OK {
 		m.Env.Log.Warn("could not record this node's configuration in the cluster state: the other nodes may still "+
 			"use the previous values", "reason", res.Reason, "error", err)

@@ -11,8 +11,8 @@ import (
 // Notifier reports the node's state to systemd. It does nothing if systemd is not the parent.
 type Notifier struct {
 	log      *slog.Logger
-	interval time.Duration // between two watchdog notifications; 0 if systemd's watchdog is off
-	lastSent *atomic.Int64 // the time of the last watchdog notification, in Unix nanoseconds
+	interval time.Duration              // between two watchdog notifications; 0 if systemd's watchdog is off
+	lastSent *atomic.Pointer[time.Time] // the last watchdog notification; it has the monotonic clock, like systemd
 }
 
 // NewNotifier returns a Notifier that uses the watchdog interval of the systemd unit.
@@ -21,7 +21,7 @@ func NewNotifier(log *slog.Logger) Notifier {
 	if err != nil {
 		log.Warn("could not read the interval of systemd's watchdog, so Matriarch will not notify it", "error", err)
 	}
-	return Notifier{log, within / 4, &atomic.Int64{}}
+	return Notifier{log, within / 4, &atomic.Pointer[time.Time]{}}
 }
 
 // Ready reports that the node has started.
@@ -45,8 +45,8 @@ func (n Notifier) ResetWatchdog() {
 	if n.interval == 0 {
 		return
 	}
-	now := time.Now().UnixNano()
-	if last := n.lastSent.Load(); now-last < int64(n.interval) || !n.lastSent.CompareAndSwap(last, now) {
+	last := n.lastSent.Load()
+	if last != nil && time.Since(*last) < n.interval || !n.lastSent.CompareAndSwap(last, new(time.Now())) {
 		return
 	}
 	n.notify(daemon.SdNotifyWatchdog)

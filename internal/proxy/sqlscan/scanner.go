@@ -39,6 +39,8 @@ var (
 	plausibleName      = regexp.MustCompile(`^[A-Za-z_][\w$]*(\.[A-Za-z_][\w$]*)+$`)
 	// setWithoutName matches a piece of dynamic SQL that ends, or has a placeholder, before the name of its SET ends.
 	setWithoutName = regexp.MustCompile(`(?i)^set\s+(session\s+)?"?([\w"]*\.[\w".]*)?(%[\dsI]|[{$]|$)`)
+	// bareSet matches the keyword as a piece of its own, from which dynamic SQL can assemble a statement in many ways.
+	bareSet = regexp.MustCompile(`(?i)^set(\s+session)?$`)
 	// setOfUpdate matches what only the SET of an UPDATE can contain.
 	setOfUpdate = regexp.MustCompile(`(?i)^[^=]*=(\s*\$\d|[^']*\swhere\s)`)
 	// formatsWholeName matches a template for format whose first argument is a parameter's whole name.
@@ -91,6 +93,9 @@ type scanner struct {
 	depth           int
 	namePositions   []int // the numbers of the bind parameters that are names for set_config
 	hasComputedName bool  // The text passes a computed name to SET or set_config, other than locally.
+
+	hasExecute, hasBareSet bool
+	hasBegunUpdate         bool // A string of this statement begins an UPDATE or an ALTER, which have their own SET.
 }
 
 func (s *scanner) scanAll() {
@@ -98,6 +103,7 @@ func (s *scanner) scanAll() {
 	for s.readToken(); s.kind != endOfInput; {
 		s.scanToken()
 	}
+	s.hasComputedName = s.hasComputedName || s.hasExecute && s.hasBareSet
 }
 
 // scanToken consumes at least one token.
@@ -105,6 +111,10 @@ func (s *scanner) scanToken() {
 	switch {
 	case s.acceptToken("set"):
 		s.scanSet()
+	case s.acceptToken("execute"):
+		s.hasExecute = true
+	case s.acceptToken(";"):
+		s.hasBegunUpdate = false
 	case s.acceptToken("do", "as"):
 		s.scanBody()
 	case s.acceptCall("set_config"):
@@ -123,7 +133,8 @@ func (s *scanner) scanToken() {
 // scanQuotedText examines a string, which may be data, a name, or a piece of dynamic SQL.
 func (s *scanner) scanQuotedText() {
 	computesName := !s.continuesString() && hasSetWithoutName(s.text)
-	isBareSet := !s.continuesString() && bytes.EqualFold(s.text, []byte("set"))
+	s.hasBareSet = s.hasBareSet || bareSet.Match(s.text) && !s.hasBegunUpdate
+	s.hasBegunUpdate = s.hasBegunUpdate || startsWith(s.text, "update") || startsWith(s.text, "alter")
 	if bytes.Contains(s.text, []byte(".")) || bytes.Contains(s.text, []byte("set_config")) {
 		if s.kind == stringConstant {
 			s.found.Guess(s.text)
@@ -137,7 +148,7 @@ func (s *scanner) scanQuotedText() {
 		s.readToken()
 		computesName = !s.isAt(",")
 	}
-	s.hasComputedName = s.hasComputedName || computesName || isBareSet && s.isAt("|")
+	s.hasComputedName = s.hasComputedName || computesName
 }
 
 // continuesString reports whether the current string is appended to another, like the SET of a dynamic UPDATE.
