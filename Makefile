@@ -153,7 +153,8 @@ model: ## check the model of the failover protocol with Spin: make model ELECTIO
 
 chaos: deps build ## inject faults into five real nodes, as root: make chaos MINUTES=n SEED=s, or SCENARIO=list
 	@go build -o bin/chaos ./test/chaos
-	@$(WITH_PG) bin/chaos -minutes $(MINUTES) -seed $(SEED) -scenario '$(SCENARIO)' -out chaos-out
+	@$(WITH_PG) bin/chaos -minutes $(MINUTES) -seed $(SEED) -scenario '$(SCENARIO)' -out chaos-out \
+		$(if $(SCENARIO),,-backups $(abspath deploy/backup/directory.sh))
 
 fuzz: ## fuzz every parser of external input: make fuzz FUZZTIME=20s
 	@test/fuzz.sh $(FUZZTIME)

@@ -32,6 +32,7 @@ type node struct {
 	i, group   int
 	dir        string
 	raft, data *disk
+	wal        *disk // nil unless the WAL has a disk of its own
 	cgroup     cgroup
 	mu         sync.Mutex
 	off        bool // powered off, so the agent is not restarted
@@ -108,6 +109,7 @@ type shape struct {
 	// usesDefaults selects one disk for each host, and the default settings. Otherwise the Raft log has its own disk,
 	// the lease is short, and the superuser may connect from the controller.
 	usesDefaults bool
+	hasWALDisk   bool // The data, the WAL and the Raft log have one disk each.
 }
 
 const arbiterGroup = -1
@@ -126,8 +128,12 @@ func newLab(o options, s shape, m machine, tr *trace) (*lab, error) {
 		var err error
 		n.data, err = m.disk(filepath.Join(n.dir, "data"), dataMB)
 		n.raft = n.data
-		if err == nil && !s.usesDefaults {
+		if err == nil && (!s.usesDefaults || s.hasWALDisk) {
 			n.raft, err = m.disk(filepath.Join(n.dir, "raft"), stateMB)
+		}
+		if err == nil && s.hasWALDisk {
+			n.wal, err = m.disk(filepath.Join(n.dir, "wal"), stateMB)
+			err = errors.Join(err, sh("chown postgres "+filepath.Join(n.dir, "wal")))
 		}
 		if err == nil && m.cgroups != "" {
 			n.cgroup, err = newCgroup(m.cgroups, cgroupPrefix+m.run+"-"+n.name())
@@ -150,6 +156,9 @@ func (f *lab) flags(n *node) []string {
 		return append(out, "--arbiter")
 	}
 	out = append(out, "--group", fmt.Sprint(n.group), "--pg-listen", at(pgPort), "--data-dir", n.pgdata())
+	if n.wal != nil {
+		out = append(out, "--wal-dir", filepath.Join(n.wal.dir, "wal"))
+	}
 	if !f.citus {
 		out = append(out, "--no-citus")
 	}

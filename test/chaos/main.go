@@ -19,6 +19,7 @@ import (
 type options struct {
 	exe, dir, out, pgBin   string
 	scenario, only         string
+	backupScript           string
 	total                  time.Duration
 	seed                   uint64
 	early, citus, planOnly bool
@@ -94,6 +95,7 @@ func parse(args []string) (options, error) {
 		`run this scenario instead of random faults; "all" runs every scenario, and "list" lists them`)
 	f.StringVar(&o.only, "only", "", "inject only these kinds of the scenario's faults, separated by commas")
 	f.BoolVar(&o.citus, "citus", true, "use Citus, and add clients that connect through the coordinator")
+	f.StringVar(&o.backupScript, "backups", "", "take backups with this script, and end with a restore")
 	f.BoolVar(&o.planOnly, "plan", false, "print the faults for the seed and exit")
 	f.StringVar(&o.exe, "matriarch", "bin/matriarch", "path of the matriarch binary")
 	f.StringVar(&o.out, "out", "chaos-out", "directory for the trace, and for the logs of a failed run")

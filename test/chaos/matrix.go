@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -120,6 +121,28 @@ var victims = []victim{
 // omittedVariants are the less common forms of a crash and of a lost host.
 const omittedVariants = "crash-agent crash-proxy crash-all freeze drop-in drop-out"
 
+// listStagedCases returns the cases that need a victim or a preparation of their own.
+func listStagedCases() (cases []matrixCase) {
+	add := func(v victim, name, kind string, l limits) {
+		cases = append(cases, matrixCase{victim: v, failure: failure{name, []string{kind}, l, 0}})
+	}
+	primary, standby, volumes := victims[0], victims[1], victims[0]
+	volumes.name, volumes.shape.hasWALDisk = "volumes/primary", true
+	add(volumes, "data-disk", "disk hangs", hangLimits)
+	add(volumes, "wal-disk", "WAL disk hangs", hangLimits)
+	add(primary, hungPostmaster, "freeze postmaster", hangLimits)
+	add(victim{"lagging/standby", threeShape, h2, h1, []int{h1}, ""}, "reboot", "reboot beside lag", hangLimits)
+	for _, stage := range slices.Sorted(maps.Keys(stages)) {
+		add(primary, "switchover-"+stage, "switchover at: "+stage, hostLimits)
+		add(standby, "switchover-"+stage, "switchover at: "+stage, hostLimits)
+	}
+	add(standby, "failover-promote", "failover at: promote", hostLimits)
+	return cases
+}
+
+// hungPostmaster names the failure that only new clients notice.
+const hungPostmaster = "hang-postmaster"
+
 // matrixCase is one failure of one host, or one load, under one system.
 type matrixCase struct {
 	system  string
@@ -149,6 +172,9 @@ func (o matrixOptions) listCases() (cases []matrixCase) {
 				cases = append(cases, matrixCase{victim: v, failure: f})
 			}
 		}
+	}
+	if o.peer == "" { // The stages are Matriarch's own.
+		cases = append(cases, listStagedCases()...)
 	}
 	return cases
 }

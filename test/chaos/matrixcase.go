@@ -171,8 +171,16 @@ func (c matrixCase) measureFailure(ctx context.Context, o options, n *nemesis, r
 		repair()
 	}
 	giveUp := cmp.Or(o.matrix.giveUp, maxWatch[c.system])
+	var login routeGap
+	if c.failure.name == hungPostmaster {
+		isBlocked := awaitLogin(ctx, via.viaProxy+clientLogin, giveUp) != nil
+		login = routeGap{Took: time.Since(began), Workload: "login", IsBlocked: isBlocked}
+	}
 	clients.watch(ctx, began, max(minWatch, c.failure.limits.viaString, o.matrix.hold), giveUp)
 	r.routeGaps = clients.findLongestGaps(began, time.Now())
+	if login.Took > r.ViaProxy.Took {
+		r.ViaProxy = login
+	}
 	stopWatch()
 	r.Stall = <-stall
 	var blockedErr error

@@ -38,6 +38,7 @@ func newNemesis(f *lab, net *network) *nemesis {
 	n.injectors = n.hostInjectors()
 	maps.Copy(n.injectors, n.scenarioInjectors())
 	maps.Copy(n.injectors, n.clientInjectors())
+	maps.Copy(n.injectors, n.stagedInjectors())
 	return n
 }
 

@@ -95,7 +95,7 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	v := &verdict{history: history{}}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	if err := f.up(ctx); err != nil {
+	if err := f.upWithBackups(ctx, o); err != nil {
 		return v, err
 	}
 	for _, g := range groups() {
@@ -168,6 +168,11 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	v.checkClones()
 	for _, l := range v.loads {
 		f.check(ctx, l, v)
+	}
+	if o.backupScript != "" {
+		if err := f.checkRestore(ctx, v); err != nil {
+			v.addViolation("restore: %v", err)
+		}
 	}
 	return v, nil
 }

@@ -65,10 +65,10 @@ func TestRunbooksForWraparound(t *testing.T) {
 		o.runNext(first, "old")
 	})
 
-	mustRun(t, first, "switchover", "--yes", "--force") // The switchover loses the slot.
+	mustRun(t, first, "switchover", "--yes", "--force")
 	waitOpen(second)
-	c.Eventually("the former primary admits the superuser, and drops the slot", func() error {
-		_, err := cluster.Query[string](first, "postgres", "SELECT pg_drop_replication_slot('old')::text")
+	c.Eventually("the new primary admits the superuser, and drops the slot", func() error {
+		_, err := cluster.Query[string](second, "postgres", "SELECT pg_drop_replication_slot('old')::text")
 		return err
 	})
 	for _, database := range []string{"postgres", "template1", cluster.Database} {

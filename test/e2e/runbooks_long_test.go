@@ -345,7 +345,8 @@ func TestRunbooksForBackups(t *testing.T) {
 			t.Fatalf("a backup into a read-only repository: %s", r.Out)
 		}
 		o.waitProblem("backup-failed")
-		o.runNext(at, "denied")
+		o.runNext(at, "see 'matriarch logs'")
+		require.Contains(t, at.CLI("logs", c.WaitPrimary(0).Name).Out, "denied")
 		chmodRepository(t, "backup", 0o750)
 		o.runNext(at)
 		o.waitResolved("backup-failed")

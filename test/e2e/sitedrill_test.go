@@ -48,7 +48,6 @@ func (l *siteLab) rebuild(via *cluster.Node, site string) {
 func (l *siteLab) writeAtStandbySite() (backupName string) {
 	b1 := l.Named("b1")
 	l.waitOutput(b1, "would promote", "site", "status")
-	l.waitOutput(l.nodes["b"][0], "would run the hooks of b1, b2", "site", "failover", "--yes")
 	l.failOver("b", "--run-hooks")
 	l.Eventually("site b has archived a write", func() error {
 		st, err := b1.Status()
@@ -108,6 +107,8 @@ func TestSiteDrill(t *testing.T) {
 		primary.Exec("app", "INSERT INTO marks VALUES (2)", "SELECT pg_switch_wal()")
 		waitNumber(l.Cluster, b1, sum, 3) // Only the archive has this commit.
 		l.remove(a1, "b")
+		l.waitOutput(b1, "would promote", "site", "status")
+		l.waitOutput(l.nodes["b"][0], "would run the hooks of b1, b2", "site", "failover", "--yes")
 		backupNames = append(backupNames, l.writeAtStandbySite())
 		l.waitOutput(b1, "bootstrap --from-backup "+oldBackups, "backup", "list")
 		l.waitOutput(b1, "bootstrap --from-backup "+oldBackups, "restore", "--to", "before-loss", "--yes")

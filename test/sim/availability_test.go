@@ -40,10 +40,7 @@ func runAvailabilityScenario(t *testing.T, schedule func(*scenario) string) {
 					return why
 				}
 				return schedule(s)
-			}, func(w *World) {
-				w.ttl = fsm.DefaultSettings().TTL
-				w.clientTimeout = 100 * time.Millisecond
-			})
+			}, withDefaultTTL)
 		})
 	}
 }
@@ -242,12 +239,7 @@ func TestReplayBacklogLosesAmongEquals(t *testing.T) {
 // compares the times until the election, because the model's promotions take a random time.
 func TestSecondFailureCostsLittleMore(t *testing.T) {
 	for name, inject := range map[string]func(*scenario, *machine) (repair func()){
-		"power loss": func(s *scenario, m *machine) func() {
-			repaired := make(chan struct{})
-			s.reserve(m, "power cut")
-			s.switchOff(m, 0, func() { <-repaired })
-			return func() { close(repaired); s.pending.Wait() }
-		},
+		"power loss":  (*scenario).powerOffUntilRepair,
 		"crash":       func(s *scenario, m *machine) func() { s.killPostgres(m); return func() {} },
 		"hung server": func(s *scenario, m *machine) func() { return s.suspendPostgres(m) },
 		"hung disk": func(s *scenario, m *machine) func() {
