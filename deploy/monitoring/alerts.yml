@@ -157,6 +157,16 @@ groups:
           next: "find the hook's error: matriarch logs {{ $labels.member }}"
           runbook: matriarch runbook node-warning
           page: *group_page
+      - alert: MatriarchCannotPromote
+        expr: max by (scope, group, member) (matriarch_problem{code="cannot-promote"}) == 1
+        for: 1m
+        labels: { severity: page, code: cannot-promote, grade: risk }
+        annotations:
+          summary: "{{ $labels.member }} cannot become primary"
+          description: "Its required watchdog or its pre_promote hook has failed, so a failover needs another member."
+          next: "on {{ $labels.member }}: matriarch doctor"
+          runbook: matriarch runbook node-warning
+          page: *group_page
       - alert: MatriarchDamagedData
         expr: max by (scope, group, member) (matriarch_problem{code="damaged-data"}) == 1
         for: 1m

@@ -207,6 +207,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{"find the hook's error", "matriarch logs " + node},
 		},
 		{
+			"cannot-promote", Risk, "node-warning", "does not promote " + node,
+			NextStep{"on " + node, "matriarch doctor"},
+		},
+		{
 			"damaged-data", Risk, "node-does-not-stream", "leaves PostgreSQL running, and refuses to restart it",
 			NextStep{"repair the file, or clone " + node +
 				" again as a standby", "matriarch runbook node-does-not-stream"},
@@ -373,10 +377,6 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{
 				"spread voters and standbys over zones, and", "matriarch config set synchronous_zone_preference=other",
 			},
-		},
-		{
-			"cannot-promote", Note, "node-warning", "does not promote " + node,
-			NextStep{"on " + node, "matriarch doctor"},
 		},
 		{
 			"watchdog-failed", Note, "node-warning", "fences PostgreSQL without the watchdog",

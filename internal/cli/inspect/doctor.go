@@ -184,8 +184,8 @@ func addClusterFacts(ctx context.Context, f *cmdutil.Factory, q *doctor.Request)
 	}
 }
 
-// addNodeWarnings adds one node's warnings about its PostgreSQL parameters, its pg_hba.conf rules and its logs to the
-// doctor's request q.
+// addNodeWarnings adds one node's warnings about its PostgreSQL parameters, its pg_hba.conf rules, its logs and its
+// watchdog to the doctor's request q.
 func addNodeWarnings(q *doctor.Request, name string, st view.Status) {
 	if st.Self == nil {
 		return
@@ -199,6 +199,9 @@ func addNodeWarnings(q *doctor.Request, name string, st view.Status) {
 	for _, c := range st.Self.Report.Conditions {
 		if c.Is(fsm.LogNotRotated) {
 			q.RotationFailures = append(q.RotationFailures, name+": "+c.String())
+		}
+		if c.Is(fsm.WatchdogFailed) {
+			q.WatchdogFailures = append(q.WatchdogFailures, name+": "+c.String())
 		}
 	}
 }

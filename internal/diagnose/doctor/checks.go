@@ -522,6 +522,9 @@ func checkWatchdog(f Facts, r *report) {
 	case w.IsDeniedToUnit && f.Units["matriarch"] == "enabled":
 		device := f.Config.Sentinel.WatchdogDevice
 		r.add(level, fmt.Sprintf(watchdogDeniedRemedy, device), watchdogDeniedMessage, device)
+	case len(f.WatchdogFailures) > 0:
+		r.add(level, "use another driver, such as softdog, or set sentinel.watchdog: off", "%s",
+			strings.Join(f.WatchdogFailures, "; "))
 	default:
 		r.ok("%s: %s, %s", mode, f.Config.Sentinel.WatchdogDevice, w.Identity)
 	}

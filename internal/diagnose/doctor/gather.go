@@ -45,6 +45,7 @@ type Request struct {
 
 	AccessProblems   []string // problems with pg_hba.conf rules that fail to load or that a proxy exposes
 	RotationFailures []string // the nodes' reasons for not rotating a log
+	WatchdogFailures []string // the nodes' reasons why their sentinels cannot use the watchdog
 
 	CameFromPatroni  bool
 	IsPatroniRunning bool // The Patroni from which the agent took over the server is running again.
