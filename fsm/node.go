@@ -238,8 +238,10 @@ func (c NodePut) apply(e transition) Result {
 	for _, other := range e.ListNodesAtAddressOf(c.Node) {
 		if slices.Contains(c.Displaces, other.ID) {
 			placeholder := "address-of-" + other.Name + ".invalid" // DNS reserves this domain.
-			other.Peer = placeholder + ":7400"
-			if other.Postgres != "" {
+			if other.Peer == c.Node.Peer {
+				other.Peer = placeholder + ":7400"
+			}
+			if other.Postgres != "" && other.Postgres == c.Node.Postgres {
 				other.Postgres = placeholder + ":5432"
 			}
 			e.Nodes = cloneWith(e.Nodes, other.ID, other)

@@ -108,8 +108,7 @@ func (v ArchiveView) mustArchiveToMakeRoom() bool {
 		!v.State.Nodes[v.Self].Report.Conditions.Has(fsm.FaultDiskFull, fsm.FaultNoSpace) {
 		return false
 	}
-	last := g.LastPromotion()
-	g.Grants = g.Grants[:slices.IndexFunc(g.Grants, func(gr fsm.Grant) bool { return gr.Epoch == last.Epoch })+1]
+	g = g.UpToLastPromotion()
 	epoch, isRecorded := g.TimelineEpochs()[v.File.Timeline]
 	_, all := g.InHistory(v.File)
 	return all && isRecorded && v.Lineage()[v.File.Timeline] == epoch

@@ -134,6 +134,7 @@ func New(cfg Config) *Agent {
 		env: e, pg: cfg.Shutdown, terminateWALSenders: cfg.TerminateWALSenders, repair: cfg.RepairRoles,
 		terminateConsumers: cfg.TerminateConsumers, hooks: cfg.Hooks, converter: cfg.Converter,
 	}
+	e.advertised = cfg.Advertised
 	urgentReport := poll.NewSignal()
 	reads := &readLeaseKeeper{
 		env: e, peers: cfg.Peers, stop: stop.stopImmediately, urgentReport: urgentReport, wake: poll.NewSignal(),

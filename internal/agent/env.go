@@ -12,6 +12,8 @@ import (
 
 // env holds the dependencies and the state that the parts of an agent share. Every field is safe for concurrent use.
 type env struct {
+	advertised fsm.Node // see Config.Advertised
+
 	self     fsm.NodeID
 	log      *slog.Logger
 	clock    lease.Clock

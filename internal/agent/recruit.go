@@ -75,10 +75,6 @@ func (a *Agent) preparePromise(ctx context.Context, e fsm.Epoch) (Topology, erro
 		a.jobs.abort() // The job belongs to an epoch that has ended.
 	}
 	s := a.control.State()
-	if others := s.ListNodesAtAddressOf(a.cfg.Advertised); a.cfg.Advertised.ID != "" && len(others) > 0 {
-		// As a primary, this server would get the queries that are meant for the other node's group.
-		return Topology{}, fmt.Errorf("its new address is still recorded for node %s", others[0].Name)
-	}
 	err := a.recruiter.checkMayPromise(ctx, a.control.group(s), e)
 	return a.control.topology(s), err
 }
@@ -166,7 +162,7 @@ func (r *recruiter) checkMayPromise(ctx context.Context, g fsm.Group, e fsm.Epoc
 func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decide.Recruit, error) {
 	rec := decide.Recruit{
 		Node: r.self, Instance: r.sentinel.Instance(), Promise: e,
-		PromotionObstacle: r.sentinel.status().PromotionObstacle, Fault: r.health.Fault().Code,
+		PromotionObstacle: r.findPromotionObstacle(), Fault: r.health.Fault().Code,
 	}
 	local, err := r.store.Local()
 	if err != nil {

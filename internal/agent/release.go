@@ -30,10 +30,19 @@ type refusedPromotion struct {
 	at     time.Time
 }
 
+// findPromotionObstacle returns why this node cannot be promoted now, or the zero Condition.
+func (e *env) findPromotionObstacle() fsm.Condition {
+	if others := e.control.State().ListNodesAtAddressOf(e.advertised); e.advertised.ID != "" && len(others) > 0 {
+		// As a primary, this server would get the queries that are meant for the other node.
+		return fsm.CannotPromote.With("its advertised address is recorded for node "+others[0].Name, false, false)
+	}
+	return e.sentinel.status().PromotionObstacle
+}
+
 // promotionObstacle returns why this node cannot be promoted or recently could not, or else the zero Condition. A past
 // refusal appears only in the node's report, so an election still chooses the node if no other member qualifies.
 func (r *releaser) promotionObstacle() fsm.Condition {
-	reason := r.sentinel.status().PromotionObstacle
+	reason := r.findPromotionObstacle()
 	if last := r.lastRefusal.Load(); reason.Code == "" && last != nil && time.Since(last.at) <= ineligibleDuration {
 		return fsm.CannotPromote.With(last.reason, false, false)
 	}

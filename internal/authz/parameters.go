@@ -50,8 +50,8 @@ var viewerParameters = strings.Fields(`
 	listen_addresses log_connections log_destination log_disconnections log_line_prefix log_min_messages log_statement
 	log_timezone logging_collector max_logical_replication_workers max_prepared_transactions max_replication_slots
 	max_slot_wal_keep_size max_wal_senders password_encryption port recovery_min_apply_delay search_path
-	shared_preload_libraries ssl ssl_min_protocol_version superuser_reserved_connections synchronous_commit
-	synchronous_standby_names timezone track_commit_timestamp wal_keep_size wal_level wal_log_hints
+	session_preload_libraries shared_preload_libraries ssl ssl_min_protocol_version superuser_reserved_connections
+	synchronous_commit synchronous_standby_names timezone track_commit_timestamp wal_keep_size wal_level wal_log_hints
 	wal_receiver_timeout wal_sender_timeout log_min_duration_statement statement_timeout transaction_timeout`)
 
 // operatorPlugins are the output plugins that an operator may name for a logical slot. PostgreSQL loads the plugin as

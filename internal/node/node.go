@@ -392,6 +392,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		},
 		DataDir: n.pg.Host.DataDir, Account: n.pg.Host.Account,
 		Watchdog: fence.WatchdogRequest{Mode: fence.WatchdogMode(cfg.Watchdog), Device: cfg.WatchdogDevice},
+		TTL:      func() time.Duration { return e.State().Cluster.Settings.TTL },
 	}, n.pg)
 	if err != nil {
 		return err

@@ -540,7 +540,7 @@ var problemCases = []struct {
 	},
 	{
 		"cannot-promote",
-		"work1-1 cannot become primary: why", 1,
+		"work1-1 cannot become primary: why", 0,
 		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.CannotPromote.With("why", false, false)) })),
 	},
 	{

@@ -173,14 +173,14 @@ func (w *watchdog) openWithTimeout() error {
 }
 
 // testIfDue opens an unused device for a moment, so that its faults are known before a promotion. It repeats a failed
-// test. It leaves a device alone that could not be stopped again.
+// test. It leaves a device alone that it might be unable to stop again.
 func (w *watchdog) testIfDue(now Stamp) {
 	hasJustFailed := w.problem != "" && w.failedAt.Add(failureReportPeriod).Until(now) > 0
 	if w.Mode == "" || w.Mode == WatchdogOff || w.dev != nil || w.isTested || hasJustFailed {
 		return
 	}
 	w.problem, w.isTested = "", true
-	if hasUnstoppableWatchdog() {
+	if mayHaveUnstoppableWatchdog() {
 		return
 	}
 	if err := w.openWithTimeout(); err != nil {
@@ -189,11 +189,11 @@ func (w *watchdog) testIfDue(now Stamp) {
 	w.disarm(now)
 }
 
-func hasUnstoppableWatchdog() bool {
-	flags, _ := filepath.Glob("/sys/class/watchdog/*/nowayout") // The pattern is valid.
-	return slices.ContainsFunc(flags, func(path string) bool {
-		value, _ := os.ReadFile(path)
-		return string(value) == "1\n"
+func mayHaveUnstoppableWatchdog() bool {
+	devices, _ := filepath.Glob("/sys/class/watchdog/*") // The pattern is valid.
+	return slices.ContainsFunc(devices, func(device string) bool {
+		value, _ := os.ReadFile(filepath.Join(device, "nowayout")) // Not every kernel has this file.
+		return string(value) != "0\n"
 	})
 }
 

@@ -45,9 +45,11 @@ func (pm *Postmaster) DisconnectSession(pid int) (isDone bool) {
 		fds, _ := p.FileDescriptors()
 		for _, fd := range fds {
 			if socket, err := pidfdGetfd(process, int(fd), 0); err == nil {
-				// On PostgreSQL 14, all backends share a datagram socket.
+				// All backends may share the journal's socket as their output, and on PostgreSQL 14 a datagram socket.
 				kind, _ := unix.GetsockoptInt(socket, unix.SOL_SOCKET, unix.SO_TYPE)
-				isDone = kind == unix.SOCK_STREAM && unix.Shutdown(socket, unix.SHUT_RDWR) == nil || isDone
+				if int(fd) > unix.Stderr && kind == unix.SOCK_STREAM && unix.Shutdown(socket, unix.SHUT_RDWR) == nil {
+					isDone = true
+				}
 				_ = unix.Close(socket)
 			}
 		}

@@ -90,7 +90,7 @@ func parseExitReason(log []byte) (crash, fatal logMessage) {
 		case severity == "PANIC":
 			crash, current = logMessage{text: text}, &crash
 		case severity == "FATAL" && !sessionFatal.MatchString(text):
-			fatal = logMessage{cause: complaint.text, text: text, hint: complaint.hint}
+			fatal = logMessage{cause: complaint.text, text: text, detail: complaint.detail, hint: complaint.hint}
 			complaint, current = logMessage{}, &fatal
 		case severity == "LOG" && startupComplaint.MatchString(text):
 			complaint, current = logMessage{text: text}, &complaint

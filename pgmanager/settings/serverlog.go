@@ -108,27 +108,31 @@ func FindServerLog(as osuser.Account, dataDir, logFile string) (path, format str
 func toStderrFormat(format string, log []byte) []byte {
 	var out strings.Builder
 	for line := range strings.Lines(string(log)) {
-		var severity, message string
+		var severity, message, detail, hint string
 		switch format {
 		case "csvlog":
 			r := csv.NewReader(strings.NewReader(line))
 			r.LazyQuotes = true
-			if f, err := r.Read(); err == nil && len(f) > 13 {
-				severity, message = f[11], f[13]
+			if f, err := r.Read(); err == nil && len(f) > 15 {
+				severity, message, detail, hint = f[11], f[13], f[14], f[15]
 			}
 		case "jsonlog":
 			var e struct {
 				Severity string `json:"error_severity"`
 				Message  string `json:"message"`
+				Detail   string `json:"detail"`
+				Hint     string `json:"hint"`
 			}
 			if json.Unmarshal([]byte(line), &e) == nil {
-				severity, message = e.Severity, e.Message
+				severity, message, detail, hint = e.Severity, e.Message, e.Detail, e.Hint
 			}
 		default:
 			return log
 		}
-		if severity != "" {
-			fmt.Fprintf(&out, "%s:  %s\n", severity, strings.ReplaceAll(strings.TrimSpace(message), "\n", " "))
+		for _, part := range [][2]string{{severity, message}, {"DETAIL", detail}, {"HINT", hint}} {
+			if part[1] != "" {
+				fmt.Fprintf(&out, "%s:  %s\n", part[0], strings.ReplaceAll(strings.TrimSpace(part[1]), "\n", " "))
+			}
 		}
 	}
 	return []byte(out.String())

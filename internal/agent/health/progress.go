@@ -17,7 +17,7 @@ type progressTracker struct {
 	serverAdvancedAt time.Time // when WAL was last flushed, or its disk completed writes while a process waited
 	diskAdvancedAt   time.Time // when the disk that is being checked last completed writes
 	lockSeenAt       time.Time // when the health check last waited for a lock
-	postmasterRanAt  time.Time // when the postmaster last ran, or waited for a processor or a disk that works
+	postmasterRanAt  time.Time // when the postmaster last ran, or waited for a processor or beside a slow disk
 }
 
 func (t *progressTracker) observe(now time.Time, a fsm.ServerActivity) {
@@ -31,7 +31,7 @@ func (t *progressTracker) observe(now time.Time, a fsm.ServerActivity) {
 			t.diskAdvancedAt = now
 		}
 		if a.PostmasterWakeups != last.PostmasterWakeups || a.IsPostmasterRunnable ||
-			a.IsPostmasterWaitingForDisk && a.WALDiskWrites > last.WALDiskWrites {
+			a.IsPostmasterWaitingForDisk && a.CheckedDiskWrites > last.CheckedDiskWrites {
 			t.postmasterRanAt = now
 		}
 	}

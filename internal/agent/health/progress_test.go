@@ -37,7 +37,11 @@ func TestCommitsExcuseLoginOnlyIfPostmasterWorks(t *testing.T) {
 		"it accepts connections":   {func(n uint64) activity { return activity{PostmasterWakeups: n} }, maxSlowCheck},
 		"it waits for a processor": {func(uint64) activity { return activity{IsPostmasterRunnable: true} }, maxSlowCheck},
 		"it waits for a disk that works": {
-			func(n uint64) activity { return activity{IsPostmasterWaitingForDisk: true, WALDiskWrites: n} }, maxSlowCheck,
+			func(n uint64) activity { return activity{IsPostmasterWaitingForDisk: true, CheckedDiskWrites: n} },
+			maxSlowCheck,
+		},
+		"it waits for another disk": {
+			func(n uint64) activity { return activity{IsPostmasterWaitingForDisk: true, WALDiskWrites: n} }, soon,
 		},
 		"it hangs": {func(n uint64) activity { return activity{IsWaitingForDisk: true, WALDiskWrites: n} }, soon},
 	} {

@@ -92,7 +92,8 @@ type commitVerifier struct {
 // ended, so an idle server is never tested.
 func (v *commitVerifier) admitTest(now time.Time, xmax int64) bool {
 	v.verifiedXmax = cmp.Or(v.verifiedXmax, xmax)
-	if xmax == v.verifiedXmax || xmax == v.verifiedXmax-1 || now.Sub(v.testedAt) < commitTestInterval || !v.isTesting.CompareAndSwap(false, true) {
+	isIdle := xmax == v.verifiedXmax || xmax == v.verifiedXmax-1 // The last test's commit may have failed.
+	if isIdle || now.Sub(v.testedAt) < commitTestInterval || !v.isTesting.CompareAndSwap(false, true) {
 		return false
 	}
 	v.testedAt, v.verifiedXmax = now, xmax+1

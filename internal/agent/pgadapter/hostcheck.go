@@ -123,6 +123,9 @@ func (k *HostKeeper) update(ctx context.Context, seen hostObservation, now time.
 	}
 	record := fsm.HostNeedsObserved{Group: g.ID, Epoch: seen.openIn}
 	record.Host = fsm.HostNeeds{Needs: needs, PrimaryFaults: k.Faults()}
+	if k.checkErr != nil {
+		record.Host.PrimaryFaults = g.Host.PrimaryFaults // This check may have missed some.
+	}
 	if !mayRecord || !record.Changes(g) {
 		return errors.Join(k.readErr, k.checkErr)
 	}

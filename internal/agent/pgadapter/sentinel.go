@@ -27,6 +27,8 @@ type SentinelConfig struct {
 	Account osuser.Account // the account that PostgreSQL runs as
 	// Watchdog is sent to the sentinel on every new connection.
 	Watchdog fence.WatchdogRequest
+	// TTL returns the length of the next lease, or 0 if that is unknown. The function may be nil.
+	TTL func() time.Duration
 }
 
 // Sentinel is the agent's connection to the sentinel, which is the parent process of PostgreSQL. It implements
@@ -194,6 +196,9 @@ func (s *Sentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	s.mu.Lock()
 	s.last = st
 	s.mu.Unlock()
+	if st.Watchdog != nil && s.cfg.TTL != nil {
+		st.Watchdog = new(checkWatchdogTimeout(*st.Watchdog, s.cfg.TTL()))
+	}
 	d := translateStatus(st, s.cfg.Watchdog.Mode)
 	if x := st.LastExit; x != nil && !x.Fenced {
 		if reason := s.findExitReason(x.At, x.Code > 0); reason != "" {
@@ -268,6 +273,17 @@ func translateStatus(st fence.Status, mode fence.WatchdogMode) decide.Sentinel {
 	}
 	d.Watchdog, d.PromotionObstacle = checkWatchdog(st.Watchdog, mode)
 	return d
+}
+
+// checkWatchdogTimeout marks an idle watchdog as failed if it would reset the host between two renewals of a lease.
+func checkWatchdogTimeout(w fence.WatchdogStatus, ttl time.Duration) fence.WatchdogStatus {
+	timeout := time.Duration(w.TimeoutMS) * time.Millisecond
+	if w.State == fence.WatchdogIdle && ttl > 0 && timeout+ttl/10+time.Second > ttl {
+		w.State = fence.WatchdogFailed
+		w.Problem = fmt.Sprintf("the watchdog's shortest timeout is %s, which is too long for a lease of %s: raise the "+
+			"ttl setting", timeout, ttl)
+	}
+	return w
 }
 
 // checkWatchdog converts the status of the host's watchdog device into two conditions for the node's report. The first

@@ -73,3 +73,10 @@ func TestReplacementIsNoTakeover(t *testing.T) {
 	_, err = s.Ping(t.Context())
 	require.NoError(t, err)
 }
+
+func TestWatchdogTimeoutMustFitTheLease(t *testing.T) {
+	idle := fence.WatchdogStatus{State: fence.WatchdogIdle, TimeoutMS: 30000}
+	require.Equal(t, fence.WatchdogFailed, checkWatchdogTimeout(idle, 20*time.Second).State)
+	require.Equal(t, idle, checkWatchdogTimeout(idle, time.Minute))
+	require.Equal(t, idle, checkWatchdogTimeout(idle, 0))
+}

@@ -9,12 +9,18 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 )
 
-const walTrimTimeout = 30 * time.Second
+const (
+	walTrimTimeout = 30 * time.Second
+	maxWALRate     = 1 << 30 // bytes per second
+	// minFreeSpace is enough for a full disk to count as healthy again.
+	minFreeSpace = 3 * decide.DiskLow
+)
 
 // walTrimmer keeps the WAL that is retained for absent members from filling the disk. It removes the files itself,
 // because PostgreSQL does that only at a checkpoint, which a group with full disks cannot write.
@@ -36,6 +42,8 @@ func (w *walTrimmer) notify(ctx context.Context, g fsm.Group, o pgmanager.Observ
 		space, err := w.pg.WAL.MeasureSpace()
 		if err == nil && space.Free < lowSpaceOf(space) {
 			err = w.trim(ctx, space)
+			// A large disk can stay low for months, so the next check waits for as long as the space must last.
+			poll.Sleep(ctx, time.Duration(min(space.Free/maxWALRate, 10))*time.Second)
 		}
 		w.jobs.Record(fsm.JobWALSpace, err)
 	}()
@@ -45,7 +53,7 @@ func (w *walTrimmer) notify(ctx context.Context, g fsm.Group, o pgmanager.Observ
 func lowSpaceOf(space pgwal.Space) int64 { return max(space.Size/10, 4*decide.DiskLow) }
 
 // trim removes the oldest of the segments that only absent members may need. It stops once the disk is no longer low,
-// or has more free space than the others take.
+// or has enough to work with and more free space than the others take.
 func (w *walTrimmer) trim(ctx context.Context, space pgwal.Space) error {
 	control, err := w.pg.Host.ControlData(ctx) // A slot that is created later begins after this checkpoint.
 	if err != nil {
@@ -57,8 +65,11 @@ func (w *walTrimmer) trim(ctx context.Context, space pgwal.Space) error {
 	}
 	names, err := w.pg.WAL.ListArchived(findNeededLSN(control.Redo, o.Slots), control.SegmentSize)
 	count, size := 0, int64(control.SegmentSize)
-	for free := space.Free; count < len(names) && free < min(lowSpaceOf(space), int64(len(names)-count)*size); count++ {
-		free += size
+	for ; count < len(names); count++ {
+		free, left := space.Free+int64(count)*size, int64(len(names)-count)*size
+		if free >= min(lowSpaceOf(space), max(left, minFreeSpace)) {
+			break
+		}
 	}
 	if count == 0 {
 		return err

@@ -1,10 +1,12 @@
 package pgadapter
 
 import (
+	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/test/harness/pgtest"
@@ -22,13 +24,9 @@ func TestTrimRemovesOnlyArchivedWALOfAbsentMembers(t *testing.T) {
 		names = append(names, pgtest.Value[string](p, "SELECT pg_walfile_name(pg_switch_wal())"))
 		p.SQL("CHECKPOINT")
 	}
-	for i, name := range names {
-		status := pgwal.DoneSuffix
-		if i == 0 {
-			status = pgwal.ReadySuffix
-		}
-		p.Must(p.Host.ReplaceFile(p.Host.WALPath(pgwal.StatusDir, name+status), nil))
-	}
+	status := func(name string) string { return p.Host.WALPath(pgwal.StatusDir, name+pgwal.DoneSuffix) }
+	p.Eventually("has archived", func(pgmanager.Observation) bool { return p.Host.Exists(status(names[4])) })
+	p.Must(os.Remove(status(names[0])))
 	trimmer := &walTrimmer{server: server{pg: p.Instance, log: p.Host.Log}}
 	listLeft := func(free int64) (left []string) {
 		require.NoError(t, trimmer.trim(p.Ctx(), pgwal.Space{Free: free, Size: 1 << 40}))
@@ -40,7 +38,6 @@ func TestTrimRemovesOnlyArchivedWALOfAbsentMembers(t *testing.T) {
 		return left
 	}
 	require.Equal(t, names, listLeft(1<<30), "the disk has more space left than the WAL takes")
-	require.Equal(t, []string{names[0], names[2], names[3], names[4]}, listLeft(0), "the oldest goes first")
-	require.Equal(t, []string{names[0], names[3], names[4]}, listLeft(0))
+	require.Equal(t, []string{names[0], names[2], names[3], names[4]}, listLeft(minFreeSpace-1), "the oldest first")
 	require.Equal(t, []string{names[0], names[3], names[4]}, listLeft(0), "the archive and a consumer need these")
 }

@@ -348,7 +348,9 @@ func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, st
 			}
 		}
 	}
-	a.withLock(func() { a.requeued = a.keyOf(s) })
+	if last.Timeline != 0 { // A member with a full disk uploads before its promotion, which must requeue again.
+		a.withLock(func() { a.requeued = a.keyOf(s) })
+	}
 	return nil
 }
 
