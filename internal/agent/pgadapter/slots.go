@@ -258,7 +258,8 @@ func (m *SlotManager) executeSlotSteps(
 ) (commands []fsm.Command, _ error) {
 	var errs []error
 	var copies, logicalAdvances []decide.SlotStep
-	remaining := decide.ListForeignSlots(v.Local, pgformat.SlotPrefix)
+	// The loss of a slot that copies a table needs no report: its subscription fails, or copies the table again.
+	remaining := slices.DeleteFunc(decide.ListForeignSlots(v.Local, pgformat.SlotPrefix), fsm.Slot.IsForTableSync)
 	for _, s := range decide.PlanSlots(v) {
 		var err error
 		switch s.Do {
