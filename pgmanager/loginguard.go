@@ -29,8 +29,9 @@ const (
 // LoginGuard finds the sessions whose locks block logins. Any role can block all logins, including those of standbys
 // and of Matriarch: it can queue for an exclusive lock on a catalog, because PostgreSQL checks the permission only
 // afterwards, and it can fill the lock table. The guard terminates such sessions. A session that holds an exclusive
-// lock normally had the permission, and is only reported. But PostgreSQL also holds the lock while it sends its refusal,
-// so a holder whose client does not read is disconnected. A client chooses parts of its process title, so no title protects it.
+// lock normally had the permission, and is only reported. But PostgreSQL also holds the lock while it sends its
+// refusal, so a holder whose client does not read is disconnected. A client chooses parts of its process title, so no
+// title protects it.
 type LoginGuard struct {
 	host     *host.Host
 	sessions *host.Sessions

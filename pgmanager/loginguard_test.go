@@ -100,7 +100,8 @@ func TestRefusedLockerThatDoesNotReadIsDisconnected(t *testing.T) {
 	n.Observe()
 	locker := connectAs(n, "guest", "")
 	locker.PgConn().Frontend().Send(&pgproto3.Query{
-		String: `DO $$BEGIN EXECUTE 'CREATE RULE r AS ON INSERT TO pg_authid DO NOTHING --' || repeat('x', 4000000); END$$`,
+		String: `DO $$BEGIN EXECUTE 'CREATE RULE r AS ON INSERT TO pg_authid DO NOTHING --' ||
+			repeat('x', 4000000); END$$`,
 	})
 	n.Must(locker.PgConn().Frontend().Flush())
 	probeUntil(n, "disconnected the locker", func() bool { return isTerminationReported(n, locker) })

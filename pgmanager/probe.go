@@ -39,9 +39,10 @@ func (m *Monitor) ReadActivity() fsm.ServerActivity {
 	return fsm.ServerActivity{
 		PostmasterWakeups: m.host.CountWakeups(postmaster.PID), IsPostmasterRunnable: postmaster.IsRunnable,
 		IsPostmasterWaitingForDisk: postmaster.IsWaitingForDisk,
-		WALDiskWrites:              m.data.WALDisk().CountWrites(), CheckedDiskWrites: m.data.CheckedDisk().CountWrites(),
-		IsWaitingForDisk: slices.ContainsFunc(children, func(p host.Process) bool { return p.IsWaitingForDisk }),
-		IsWaitingForLock: m.logins.isOwnLoginWaiting(), IsCheckingWALDisk: m.data.IsWritingTestFile(),
+		WALDiskWrites:              m.data.WALDisk().CountWrites(),
+		CheckedDiskWrites:          m.data.CheckedDisk().CountWrites(),
+		IsWaitingForDisk:           slices.ContainsFunc(children, func(p host.Process) bool { return p.IsWaitingForDisk }),
+		IsWaitingForLock:           m.logins.isOwnLoginWaiting(), IsCheckingWALDisk: m.data.IsWritingTestFile(),
 	}
 }
 

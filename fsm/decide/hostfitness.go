@@ -76,8 +76,8 @@ func (f GroupFacts) hasHostConsent(id fsm.NodeID) bool {
 		op != nil && op.To == id && (op.Kind == fsm.Failover || op.Kind == fsm.Switchover && op.Force)
 }
 
-// needsHostConsent reports whether a member may not be elected because it would give wrong results. Before a primary has
-// recorded its needs, a fault that all members have may be older than the cluster, and so needs no consent.
+// needsHostConsent reports whether a member may not be elected because it would give wrong results. Before a primary
+// has recorded its needs, a fault that all members have may be older than the cluster, and so needs no consent.
 func (f GroupFacts) needsHostConsent(n fsm.Node) bool {
 	isBetter := func(other fsm.Node) bool {
 		if r := f.recruitOf(other.ID); r != nil {

@@ -235,7 +235,8 @@ func (f GroupFacts) explainShortfall(standbys []fsm.NodeID) fsm.Reason {
 	}
 	canElect, missing := CanSurvivorsElect(f.State, f.Group, standbys)
 	if newest := f.Group.Sync.Target(); canElect && !intersectsEveryQuorum(newest, standbys) {
-		canElect, missing = false, explainMissingStandbys(f.State, newest, standbys) // The others could grant a read lease.
+		canElect = false // The other standbys could grant a read lease.
+		missing = explainMissingStandbys(f.State, newest, standbys)
 	}
 	if !canElect {
 		return becausef("too few standbys are up: %s", missing)

@@ -107,8 +107,8 @@ func (f Facts) targetSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 	return fsm.SyncSet{}, fsm.Reason{}, false
 }
 
-// waitsForSlowStandby reports whether commits under a set need a standby that is connected, but has been behind for some
-// time.
+// waitsForSlowStandby reports whether commits under a set need a standby that is connected, but has been behind for
+// some time.
 func (f Facts) waitsForSlowStandby(set fsm.SyncSet) bool {
 	isSlow := func(id fsm.NodeID) bool {
 		s := f.senderOf(id)

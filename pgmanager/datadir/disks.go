@@ -13,8 +13,8 @@ import (
 	"matriarch/internal/util/durable"
 )
 
-// Disks returns the free space and the health of each file system that holds a tablespace, the data directory or pg_wal.
-// That of pg_wal is the last. Disks skips a missing directory, and may block if a disk hangs.
+// Disks returns the free space and the health of each file system that holds a tablespace, the data directory or
+// pg_wal. That of pg_wal is the last. Disks skips a missing directory, and may block if a disk hangs.
 func (d *Dir) Disks() []fsm.Disk { return d.examineDisks(false) }
 
 // examineDisks implements Disks. If writes is set, it also writes to each file system but that of pg_wal.

@@ -30,7 +30,8 @@ func (pm *Postmaster) Disconnect(remoteAddrs []netip.AddrPort) (n int, err error
 }
 
 // DisconnectSession shuts down the sockets of one session, and reports whether it could. That ends a backend which is
-// sending an error to a client that does not read, and which handles no signal meanwhile. It needs what Disconnect needs.
+// sending an error to a client that does not read, and which handles no signal meanwhile. It needs what Disconnect
+// needs.
 func (pm *Postmaster) DisconnectSession(pid int) (isDone bool) {
 	process, err := unix.PidfdOpen(pid, 0)
 	if err != nil {

@@ -50,8 +50,8 @@ func (h *Host) IsWaitingForEvents(pid int) bool {
 	return isSleeping && slices.Contains(eventWaits, name)
 }
 
-// CountWakeups returns how often a process has gone to sleep, or 0 if it does not exist. The number stays the same while
-// the process hangs or has no work. It accesses no disk.
+// CountWakeups returns how often a process has gone to sleep, or 0 if it does not exist. The number stays the same
+// while the process hangs or has no work. It accesses no disk.
 func (*Host) CountWakeups(pid int) (count uint64) {
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	_, value, _ := strings.Cut(string(status), "\nvoluntary_ctxt_switches:")

@@ -106,7 +106,8 @@ func parseExitReason(log []byte) (crash, fatal logMessage) {
 var (
 	logLine = regexp.MustCompile(`\b(LOG|WARNING|ERROR|FATAL|PANIC|DETAIL|HINT|CONTEXT):  (.*)`)
 	// startupComplaint matches the messages that give the reason of a following, more general FATAL.
-	startupComplaint = regexp.MustCompile(`^(could not (bind|open|load|translate) |invalid |unrecognized |syntax error )`)
+	startupComplaint = regexp.MustCompile(
+		`^(could not (bind|open|load|translate) |invalid |unrecognized |syntax error )`)
 	// quotesCommand matches the details that repeat a statement or a shell command without quotes.
 	quotesCommand = regexp.MustCompile(`(command was|was running): `)
 )

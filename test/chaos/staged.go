@@ -33,10 +33,11 @@ func (n *nemesis) stagedInjectors() map[string]injector {
 	crash := func(ctx context.Context, _ fault, _ int) (func() error, error) {
 		return n.inject(ctx, fault{kind: "kill postmaster"}, h1)
 	}
+	hangWAL := func(_ fault, t int) (func() error, error) { return n.f.nodes[t].wal.hang() }
 	all := map[string]injector{
 		"freeze postmaster":    n.freezePostmaster,
 		"reboot beside lag":    n.rebootBesideLag,
-		"WAL disk hangs":       n.exclusive(func(_ fault, t int) (func() error, error) { return n.f.nodes[t].wal.hang() }),
+		"WAL disk hangs":       n.exclusive(hangWAL),
 		"failover at: promote": n.cutPowerAt("promote", crash),
 	}
 	for stage := range stages {

@@ -34,8 +34,10 @@ func TestCommitsExcuseLoginOnlyIfPostmasterWorks(t *testing.T) {
 		postmaster func(ticks uint64) activity
 		faultAfter time.Duration
 	}{
-		"it accepts connections":   {func(n uint64) activity { return activity{PostmasterWakeups: n} }, maxSlowCheck},
-		"it waits for a processor": {func(uint64) activity { return activity{IsPostmasterRunnable: true} }, maxSlowCheck},
+		"it accepts connections": {func(n uint64) activity { return activity{PostmasterWakeups: n} }, maxSlowCheck},
+		"it waits for a processor": {
+			func(uint64) activity { return activity{IsPostmasterRunnable: true} }, maxSlowCheck,
+		},
 		"it waits for a disk that works": {
 			func(n uint64) activity { return activity{IsPostmasterWaitingForDisk: true, CheckedDiskWrites: n} },
 			maxSlowCheck,

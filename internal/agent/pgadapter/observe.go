@@ -287,7 +287,8 @@ func memberSenders(t agent.Topology, o pgmanager.Observation) []decide.Sender {
 func listSenderPIDs(t agent.Topology, o pgmanager.Observation) (members map[fsm.NodeID]int, consumers []int) {
 	members = map[fsm.NodeID]int{}
 	for _, s := range o.Senders {
-		if i := slices.IndexFunc(t.Members, func(n fsm.Node) bool { return s.SlotName == pgformat.SlotName(n) }); i >= 0 {
+		ownsSlot := func(n fsm.Node) bool { return s.SlotName == pgformat.SlotName(n) }
+		if i := slices.IndexFunc(t.Members, ownsSlot); i >= 0 {
 			members[t.Members[i].ID] = s.PID
 		} else {
 			consumers = append(consumers, s.PID)

@@ -280,8 +280,8 @@ func checkWatchdogTimeout(w fence.WatchdogStatus, ttl time.Duration) fence.Watch
 	timeout := time.Duration(w.TimeoutMS) * time.Millisecond
 	if w.State == fence.WatchdogIdle && ttl > 0 && timeout+ttl/10+time.Second > ttl {
 		w.State = fence.WatchdogFailed
-		w.Problem = fmt.Sprintf("the watchdog's shortest timeout is %s, which is too long for a lease of %s: raise the "+
-			"ttl setting", timeout, ttl)
+		w.Problem = fmt.Sprintf("the watchdog's shortest timeout is %s, which is too long for a lease of %s: "+
+			"raise the ttl setting", timeout, ttl)
 	}
 	return w
 }

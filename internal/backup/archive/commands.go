@@ -41,7 +41,8 @@ func (c Commands) Push(ctx context.Context, name, path string) error {
 }
 
 // Get runs the restore_command. As for PostgreSQL, an exit code from 1 to 125 yields backup.ErrMissing, because such a
-// command does not distinguish a missing file from an unreachable archive. The others mean a signal or a missing program.
+// command does not distinguish a missing file from an unreachable archive. The others mean a signal or a missing
+// program.
 func (c Commands) Get(ctx context.Context, name, path string) error {
 	err := c.runShell(ctx, "restore_command", pgformat.ExpandCommand(c.Restore, name, path, ""))
 	exit, hasExited := errors.AsType[*exec.ExitError](err)

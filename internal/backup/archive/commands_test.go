@@ -75,7 +75,8 @@ func TestCommands(t *testing.T) {
 }
 
 func TestOnlyOrdinaryExitCodesMeanMissing(t *testing.T) {
-	for command, isMissing := range map[string]bool{"exit 1": true, "exit 125": true, "/nowhere": false, "kill $$": false} {
+	commands := map[string]bool{"exit 1": true, "exit 125": true, "/nowhere": false, "kill $$": false}
+	for command, isMissing := range commands {
 		err := Commands{Restore: command, DataDir: t.TempDir(), Runner: runner{}}.Get(t.Context(), "name", "path")
 		require.Error(t, err, command)
 		require.Equal(t, isMissing, errors.Is(err, backup.ErrMissing), command)

@@ -262,7 +262,7 @@ func checkSites(f Facts, r *report) {
 
 func checkReachability(f Facts, r *report) {
 	if f.LacksAdvertisedAddress {
-		r.warn("unless NAT forwards it, correct the advertised addresses in the configuration, and run 'matriarch reload'",
+		r.warn("unless NAT forwards it, correct the addresses in the configuration, and run 'matriarch reload'",
 			"this host does not have the address that it advertises, %s", f.Config.Advertise)
 	}
 	for _, x := range f.Endpoints {

@@ -25,7 +25,8 @@ const (
 	// rotations would delete a history that the operator may need.
 	maxCopyBytes = 1 << 30
 	keptCopies   = 4
-	// Any role can flood PostgreSQL's log. Up to maxCopies are therefore kept for recentAge, if half of the disk is free.
+	// Any role can flood PostgreSQL's log. Up to maxCopies are therefore kept for recentAge, if half of the disk is
+	// free.
 	maxCopies = 20
 	recentAge = 24 * time.Hour
 
