@@ -33,5 +33,8 @@ type Disk struct {
 	Free     int64 // Free is the number of bytes available to PostgreSQL's user.
 	Inodes   int64 // Inodes is the number of free inodes, or -1 if there is no limit.
 	ReadOnly bool
-	Errno    string // Errno names the error with which the check failed.
+	// IsForTablespaces means that the file system has neither the data directory nor pg_wal.
+	IsForTablespaces bool
+
+	Errno string // Errno names the error with which the check failed.
 }

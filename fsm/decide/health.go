@@ -31,6 +31,8 @@ const (
 	// DiskLow is the free space, in bytes, below which a disk counts as full. It is the size of two WAL segments,
 	// because PostgreSQL panics when it cannot create a segment.
 	DiskLow = 32 << 20
+	// tablespaceLow is the same for a file system that has only tablespaces.
+	tablespaceLow = 1 << 20
 	// diskRecovered is the free space at which a full disk counts as healthy again.
 	diskRecovered = 2 * DiskLow
 )
@@ -77,7 +79,10 @@ func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 	if previous == fsm.FaultDiskFull.Code() || previous == fsm.FaultNoSpace {
 		low = diskRecovered
 	}
-	full := func(d fsm.Disk) bool { return d.Errno == "" && (d.Free < low || d.Inodes == 0) }
+	full := func(d fsm.Disk) bool { return d.Errno == "" && !d.IsForTablespaces && (d.Free < low || d.Inodes == 0) }
+	fullTablespace := func(d fsm.Disk) bool {
+		return d.Errno == "" && d.IsForTablespaces && (d.Free < tablespaceLow || d.Inodes == 0)
+	}
 	switch {
 	case s.DisksHang || s.ChildrenRemain:
 		return fsm.FaultDiskHangs.With(s.ChildrenRemain)
@@ -107,6 +112,8 @@ func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 		return fsm.FaultRefuses.With()
 	case s.findDisk(full) != "":
 		return fsm.FaultDiskFull.With(s.findDisk(full), low>>20)
+	case s.findDisk(fullTablespace) != "":
+		return fsm.FaultDiskFull.With(s.findDisk(fullTablespace), tablespaceLow>>20)
 	}
 	return fsm.Condition{}
 }

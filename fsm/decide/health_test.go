@@ -325,3 +325,12 @@ func TestSwitchoverPrefersWritableStandby(t *testing.T) {
 		t.Errorf("chose %s, want b", got.Name)
 	}
 }
+
+func TestSmallTablespaceIsFullOnlyWithoutSpace(t *testing.T) {
+	diagnose := func(free int64) fsm.Condition {
+		disk := fsm.Disk{Path: "/t", Free: free, Inodes: -1, IsForTablespaces: true}
+		return Diagnose(HealthSigns{Disks: []fsm.Disk{disk}}, "")
+	}
+	require.Zero(t, diagnose(DiskLow/2))
+	require.Equal(t, fsm.FaultDiskFull.With("/t", 1), diagnose(0))
+}

@@ -27,6 +27,7 @@ func (d *Dir) examineDisks(writes bool) (out []fsm.Disk) {
 		examine := func(path string, device blockdev.Device) {
 			d.checkedDisk.Store(uint64(device))
 			if disk, exists := examineDisk(path, writes && device != wal); exists {
+				disk.IsForTablespaces = device != data && device != wal
 				out = append(out, disk)
 			}
 		}

@@ -14,8 +14,13 @@ import (
 	"matriarch/pgmanager/pgformat"
 )
 
-// commitTestInterval is the shortest time between the starts of two tests of whether commits wait.
-const commitTestInterval = 2 * time.Second
+const (
+	// commitTestInterval is the shortest time between the starts of two tests of whether commits wait.
+	commitTestInterval = 2 * time.Second
+	// maxUntestedTransactions is how many transactions may end without a test, if the standbys never lag. It exceeds
+	// what a test and a restore point use together, which would otherwise cause each other on an idle server.
+	maxUntestedTransactions = 10
+)
 
 // findFalseStandby terminates the walsenders that a primary wrongly counts as synchronous standbys, and returns one of
 // them. Such a client can come and go between two observations, so findFalseStandby also tests in the background
@@ -41,8 +46,10 @@ func (ob *Observer) findFalseStandby(
 		ob.log.Error("commits do not wait for the synchronous standbys: a false standby has confirmed future WAL")
 		return &fsm.FalseStandby{}
 	}
-	if ob.commits.admitTest(time.Now(), o.SnapshotXmax) {
-		go ob.testCommits(context.WithoutCancel(ctx), t.Group.Sync.Target().K, conditions)
+	set := t.Group.Sync.Target()
+	isReplicated := countFlushed(t, set.S, o, o.Flushed.LSN) >= set.K
+	if ob.commits.admitTest(time.Now(), o.SnapshotXmax, isReplicated) {
+		go ob.testCommits(context.WithoutCancel(ctx), set.K, conditions)
 	}
 	return nil
 }
@@ -85,17 +92,22 @@ type commitVerifier struct {
 
 	// Only the agent's main loop uses these fields.
 	testedAt     time.Time
-	verifiedXmax int64 // The transactions below this ID have already led to a test, or belong to one.
+	verifiedXmax int64 // The transactions below this ID are on the standbys, or have already led to a test.
+	testedXmax   int64 // The transactions below this ID have ended before the last test, or before the agent's start.
 }
 
-// admitTest reports whether a test must begin now. That is so only if a transaction other than the last test's has
-// ended, so an idle server is never tested.
-func (v *commitVerifier) admitTest(now time.Time, xmax int64) bool {
-	v.verifiedXmax = cmp.Or(v.verifiedXmax, xmax)
-	isIdle := xmax == v.verifiedXmax || xmax == v.verifiedXmax-1 // The last test's commit may have failed.
-	if isIdle || now.Sub(v.testedAt) < commitTestInterval || !v.isTesting.CompareAndSwap(false, true) {
+// admitTest reports whether a test must begin now. That is so if a transaction has ended that the synchronous standbys
+// may not have, or if several have ended since the last test. An idle server is never tested. The argument isReplicated says that they have all WAL.
+func (v *commitVerifier) admitTest(now time.Time, xmax int64, isReplicated bool) bool {
+	if isReplicated {
+		v.verifiedXmax = xmax
+	}
+	v.testedXmax = cmp.Or(v.testedXmax, xmax)
+	isNeeded := xmax != v.verifiedXmax || xmax-v.testedXmax >= maxUntestedTransactions
+	if !isNeeded || now.Sub(v.testedAt) < commitTestInterval || !v.isTesting.CompareAndSwap(false, true) {
 		return false
 	}
-	v.testedAt, v.verifiedXmax = now, xmax+1
+	v.testedAt = now
+	v.verifiedXmax, v.testedXmax = xmax, xmax
 	return true
 }

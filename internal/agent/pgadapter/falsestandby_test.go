@@ -35,11 +35,14 @@ func TestSelectFalseSenders(t *testing.T) {
 func TestCommitsAreTestedOnlyWhileStandbysLackOne(t *testing.T) {
 	var v commitVerifier
 	now := time.Now()
-	require.False(t, v.admitTest(now, 10), "no transaction has ended")
-	require.True(t, v.admitTest(now, 11))
-	require.False(t, v.admitTest(now.Add(time.Hour), 13), "the first test still waits")
+	require.False(t, v.admitTest(now, 10, true), "the standbys have everything")
+	require.False(t, v.admitTest(now, 10, false), "the missing WAL has no transaction")
+	require.True(t, v.admitTest(now, 11, false))
+	require.False(t, v.admitTest(now.Add(time.Hour), 12, false), "the first test still waits")
 	v.isTesting.Store(false)
-	require.False(t, v.admitTest(now.Add(time.Hour), 12), "only the test has committed")
-	require.False(t, v.admitTest(now, 13), "the first test was too recent")
-	require.True(t, v.admitTest(now.Add(commitTestInterval), 13))
+	require.False(t, v.admitTest(now, 12, false), "the first test was too recent")
+	require.True(t, v.admitTest(now.Add(commitTestInterval), 12, false))
+	v.isTesting.Store(false)
+	require.False(t, v.admitTest(now.Add(time.Hour), 16, true), "only the test and a restore point have committed")
+	require.True(t, v.admitTest(now.Add(time.Hour), 12+maxUntestedTransactions, true), "the standbys never lag")
 }
