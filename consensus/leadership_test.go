@@ -139,7 +139,7 @@ func TestSlowNodeKeepsItsOneConnection(t *testing.T) {
 		// The delay exceeds both the timeout for a voter and the timeout for a new handshake.
 		h.fake.SetDelay(slow.addr, l.addr, 3*time.Second)
 		for range 3 {
-			req := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
+			req := &raft.AppendEntriesRequest{ProtocolVersion: raft.ProtocolVersionMax}
 			var resp raft.AppendEntriesResponse
 			require.NoError(t, l.net.AppendEntries(raft.ServerID(slow.id), raft.ServerAddress(slow.id), req, &resp))
 		}

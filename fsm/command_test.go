@@ -195,7 +195,7 @@ func everyCommand() []Command {
 			HasHBA: true, IsComplete: true, IsInitialized: true,
 		}},
 		UpgradeBegin{
-			ID: "u", UpgradeOptions: UpgradeOptions{To: 17, DropSlots: true}, By: UserAuthor("me"),
+			ID: "u", To: 17, DropSlots: true, By: UserAuthor("me"),
 			Standby: "b", AcceptLoss: true,
 		},
 		UpgradeAdvance{ID: "u", Phase: UpgradePreparing, Target: NewCluster{SystemID: "2", InitDB: []string{"-k"}}},

@@ -28,7 +28,7 @@ func twoOldGroups() *State {
 }
 
 func beginUpgrade(id string, to int) Command {
-	return UpgradeBegin{ID: id, UpgradeOptions: UpgradeOptions{To: to}}
+	return UpgradeBegin{ID: id, To: to}
 }
 
 func advanceUpgrade(id string, phase UpgradePhase, g GroupID) Command {

@@ -15,7 +15,7 @@ import (
 
 func TestPositionNeverClaimsATimelineBeforeItsFork(t *testing.T) {
 	dir := t.TempDir()
-	m := Assemble(&host.Host{Config: host.Config{DataDir: dir}})
+	m := Assemble(&host.Host{DataDir: dir})
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "pg_wal"), 0o700))
 	history := filepath.Join(dir, "pg_wal", pgformat.HistoryName(3))
 	require.NoError(t, os.WriteFile(history, []byte("1\t0/2000000\tx\n2\t0/3000100\tx\n"), 0o600))
@@ -47,7 +47,7 @@ func TestPositionNeverClaimsATimelineBeforeItsFork(t *testing.T) {
 // just created its new timeline before that part. The part must not count as WAL of the new timeline.
 func TestFlushPositionStaysOnTheOldTimelineInAPromotion(t *testing.T) {
 	dir := t.TempDir()
-	m := Assemble(&host.Host{Config: host.Config{DataDir: dir}})
+	m := Assemble(&host.Host{DataDir: dir})
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "pg_wal"), 0o700))
 	history := filepath.Join(dir, "pg_wal", pgformat.HistoryName(2))
 	require.NoError(t, os.WriteFile(history, []byte("1\t0/3000100\tx\n"), 0o600))

@@ -234,7 +234,7 @@ func (c Cluster) after(action Step) Cluster {
 	if s.IsPrimary && s.IsMismatched() { // Citus may have refused to say whether shards are moving.
 		c.MayMoveShards = false
 	}
-	s.Installation = Installation{CitusVersions: fsm.CitusVersions{Library: s.Package, Package: s.Package}}
+	s.Installation = Installation{Library: s.Package, Package: s.Package}
 	if action.Kind == Switchover {
 		i := slices.IndexFunc(c.Servers, func(o Server) bool { return o.Group == s.Group && o.IsCandidate })
 		c.Servers[i].IsPrimary = true

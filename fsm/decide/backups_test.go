@@ -27,13 +27,13 @@ func catalogOf(all ...string) (out []fsm.Backup) {
 
 // interrupted is the result of a backup that was interrupted.
 var interrupted = &fsm.BackupResult{
-	BackupRun: fsm.BackupRun{At: at("4 01:30")}, Ended: at("4 01:40"), Ending: fsm.Ending{Outcome: fsm.Interrupted},
+	At: at("4 01:30"), Ended: at("4 01:40"), Outcome: fsm.Interrupted,
 }
 
 // backupResult returns the result of a finished backup. The argument failed is its error message, if any.
 func backupResult(began, end, failed string) *fsm.BackupResult {
 	return &fsm.BackupResult{
-		BackupRun: fsm.BackupRun{At: at(began)}, Ended: at(end), Ending: fsm.EndingOf(fsm.Quote(failed)),
+		At: at(began), Ended: at(end), Ending: fsm.EndingOf(fsm.Quote(failed)),
 	}
 }
 

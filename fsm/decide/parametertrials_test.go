@@ -28,7 +28,7 @@ func TestEndExpiredTrials(t *testing.T) {
 	if got := EndExpiredTrials(s, end.Add(-time.Hour)); len(got) != 1 {
 		t.Errorf("a primary: %+v", got)
 	}
-	f := GroupFacts{GroupView: GroupView{State: s}}
+	f := GroupFacts{State: s}
 	if f.compareCandidates(Recruit{Node: "b", LSN: 2}, Recruit{Node: "a", LSN: 1}) <= 0 {
 		t.Error("the election prefers b")
 	}

@@ -83,7 +83,7 @@ func restoredOn(id fsm.NodeID, began fsm.Epoch) func(*GroupView) {
 	return edit(func(g *fsm.Group) {
 		g.Sync.Unknown, g.LastHolder = true, id
 		g.LastRestore = &fsm.RestoreResult{
-			Restore: fsm.Restore{Node: id, Epoch: began}, Ending: fsm.Ending{Outcome: fsm.Succeeded},
+			Node: id, Epoch: began, Outcome: fsm.Succeeded,
 		}
 	})
 }

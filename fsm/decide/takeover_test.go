@@ -10,7 +10,7 @@ import (
 // newTakeoverFacts describes a group whose primary a was adopted on timeline 3. The standby b has Patroni's name.
 func newTakeoverFacts() Facts {
 	epoch := fsm.Epoch{Inc: 1, N: 1}
-	f := Facts{View: View{State: fsm.NewState()}, Epoch: epoch, Settings: fsm.DefaultSettings(), Group: fsm.Group{
+	f := Facts{State: fsm.NewState(), Epoch: epoch, Settings: fsm.DefaultSettings(), Group: fsm.Group{
 		Mode: fsm.On, Epoch: epoch, Lease: fsm.Lease{Holder: "a", Epoch: epoch}, Sync: fsm.SyncState{Confirmed: epoch},
 		InheritedSync: &fsm.InheritedSync{K: 1, Names: map[fsm.NodeID]string{"b": "db2"}},
 		Grants:        []fsm.Grant{{Epoch: epoch, Holder: "a", Timeline: 3, ElectedLSN: 100, ContinuesTimeline: true}},

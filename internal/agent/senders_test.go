@@ -84,7 +84,7 @@ func TestSenderDelays(t *testing.T) {
 			g := fsm.Group{Sync: fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, "b")}}}
 			for n := fsm.LSN(1); n <= last; n++ {
 				time.Sleep(time.Second)
-				r := round{Sender: decide.Sender{Node: "b", Streaming: true, Flush: n, Replay: n}, n: n, primary: n}
+				r := round{Node: "b", Streaming: true, Flush: n, Replay: n, n: n, primary: n}
 				tc.change(&r)
 				v.PG.Senders = []decide.Sender{r.Sender}
 				o := Observation{Flushed: fsm.WALPosition{LSN: r.primary}}

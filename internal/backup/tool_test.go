@@ -537,7 +537,7 @@ func (a fixedOutputRunner) RunProgram(context.Context, []string, []string, func(
 // TestListOmitsBackupsFromBeforeUpgrade uses two repositories. The first has a backup from before a pg_upgrade.
 func TestListOmitsBackupsFromBeforeUpgrade(t *testing.T) {
 	p := pgBackRest{
-		Server: Server{Name: "group"},
+		Name: "group",
 		run: fixedOutputRunner(`[{"name":"group","repo":[{"key":1},{"key":3}],
 		"db":[{"id":1,"repo-key":1,"version":"14"},{"id":2,"repo-key":1,"version":"15"},
 			{"id":1,"repo-key":3,"version":"15"}],

@@ -76,7 +76,7 @@ func (t *term) trackOperation(ctx context.Context, s *fsm.State, g fsm.Group) *o
 		return nil
 	}
 	if w == nil {
-		w = &operationState{Work: decide.Work{Phase: g.Op.Phase}, op: g.Op.ID, phaseBegan: time.Now()}
+		w = &operationState{Phase: g.Op.Phase, op: g.Op.ID, phaseBegan: time.Now()}
 		t.operations[g.ID] = w
 	}
 	if w.Phase != g.Op.Phase {

@@ -143,7 +143,7 @@ func TestStopwatch(t *testing.T) {
 			} else if !ok {
 				return
 			}
-			later := fsm.Timing{Steps: []fsm.TimedEvent{{Event: fsm.Event{Kind: "of a later leader"}}}}
+			later := fsm.Timing{Steps: []fsm.TimedEvent{{Kind: "of a later leader"}}}
 			w.apply(1, c, fsm.RecordTiming{Epoch: c.Epoch, Timing: later})
 			recorded := w.s.History[0][len(w.s.History[0])-1].Timing
 			var got []string

@@ -16,8 +16,8 @@ func TestEventsFromBeforeTheStartAreNotLoggedAgain(t *testing.T) {
 	n.events = metrics.Events{Log: slog.New(slog.NewTextHandler(&log, nil)), Metrics: n.metrics}
 	next := &fsm.State{Index: 2, Groups: map[fsm.GroupID]fsm.Group{0: {}}, History: map[fsm.GroupID][]fsm.HistoryEntry{
 		0: {
-			{Index: 1, At: n.startedAt.Add(-time.Second), Event: fsm.Event{Kind: fsm.EventOpened}},
-			{Index: 2, At: n.startedAt.Add(time.Millisecond), Event: fsm.Event{Kind: fsm.EventReleased}},
+			{Index: 1, At: n.startedAt.Add(-time.Second), Kind: fsm.EventOpened},
+			{Index: 2, At: n.startedAt.Add(time.Millisecond), Kind: fsm.EventReleased},
 		},
 	}}
 	n.emitEvents(&fsm.State{}, next)

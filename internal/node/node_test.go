@@ -212,7 +212,7 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	server.rpc, server.Env.Client = transport.NewRPCServer(nil), transport.NewClient(server.Env.Dialer)
 	server.Env.Router = rpc.NewRouter(server.Env.Self.NodeID, server.rpc, server.Env.Client)
 	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}
-	server.admin = &handlers.DatabaseNode{BaseNode: handlers.BaseNode{Env: server.Env}}
+	server.admin = &handlers.DatabaseNode{Env: server.Env}
 	pg := pgmanager.Assemble(&host.Host{})
 	server.pg = pg
 	server.Env.Management = env.NewManagement()

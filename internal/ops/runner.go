@@ -303,7 +303,7 @@ func AwaitWrites(ctx context.Context, r *Runner, timeout time.Duration) error {
 			outage = nil
 			return true
 		}
-		r.ShowProgress(progress.Task{Name: "waiting", Stats: progress.Stats{Activity: outage.Error()}})
+		r.ShowProgress(progress.Task{Name: "waiting", Activity: outage.Error()})
 		return false
 	})
 	return cmp.Or(ctx.Err(), outage)

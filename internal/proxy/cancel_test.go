@@ -25,7 +25,7 @@ const (
 
 // AskAboutBackend plays the agent. The lab has no standby, so commits are replicated exactly if they need none.
 func (l *moveLab) AskAboutBackend(ctx context.Context, q BackendQuestion) BackendReply {
-	return BackendReply{Reply: session.Reply{Answer: l.answer(ctx, q)}}
+	return BackendReply{Answer: l.answer(ctx, q)}
 }
 
 func (l *moveLab) answer(ctx context.Context, q BackendQuestion) session.Answer {
@@ -208,7 +208,7 @@ func (s *recordSource) AskAboutBackend(_ context.Context, q BackendQuestion) Bac
 	if q.Participant != nil && (*q.Participant != 1 || s.isDown) {
 		return BackendReply{}
 	}
-	return BackendReply{Reply: session.Reply{Answer: session.IsConfirmed}, CommitRecords: s.records}
+	return BackendReply{Answer: session.IsConfirmed, CommitRecords: s.records}
 }
 
 func TestOnlyGroupsWithNewCommitRecordsAreAsked(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 
 func TestStoppingPrimaryRetriesAbortedSwitchover(t *testing.T) {
 	abort := func(primary string, outcome fsm.Outcome, reason fsm.Reason) error {
-		op := fsm.Operation{Kind: fsm.Switchover, Ending: fsm.Ending{Outcome: outcome, Reason: reason}}
+		op := fsm.Operation{Kind: fsm.Switchover, Outcome: outcome, Reason: reason}
 		return &ops.AbortedError{Operation: op, Primary: primary}
 	}
 	locked := abort("a", fsm.Failed, fsm.Quote("a lock is held"))

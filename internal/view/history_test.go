@@ -88,7 +88,7 @@ func TestRestoreIsNoRequestedFailover(t *testing.T) {
 		Kind: fsm.EventOperationBegun, Operation: fsm.Failover, Node: viewtest.Work1, By: fsm.UserAuthor("ann"),
 	}
 	past := []fsm.HistoryEntry{
-		{Index: 5, Event: fsm.Event{Kind: fsm.EventRestoreEnded}}, {Index: 5, Event: begun}, {Index: 6, Event: begun},
+		{Index: 5, Kind: fsm.EventRestoreEnded}, {Index: 5, Event: begun}, {Index: 6, Event: begun},
 	}
 	s.History = map[fsm.GroupID][]fsm.HistoryEntry{1: past}
 	require.Equal(t, "work1-1 is to become primary with the restored data", view.EntryText(s, 1, past[1], nil))

@@ -876,7 +876,7 @@ func TestNormalStatesHaveNoProblems(t *testing.T) {
 			lastRestorePoint(2*time.Minute)),
 		"just after a restore": statusWith(backedUp(time.Hour), failRestorePoint, lastRestorePoint(30*time.Minute),
 			editGroup1(func(g *fsm.Group) {
-				g.LastRestore = &fsm.RestoreResult{Ended: ago(time.Second), Ending: fsm.Ending{Outcome: fsm.Succeeded}}
+				g.LastRestore = &fsm.RestoreResult{Ended: ago(time.Second), Outcome: fsm.Succeeded}
 			})),
 		"the schedule just began":     statusWith(backedUp(time.Hour), lastRestorePoint(time.Hour)),
 		"first restore point skipped": statusWith(backedUp(time.Minute), failRestorePoint),

@@ -65,7 +65,7 @@ func TestWraparoundSaysWhatFails(t *testing.T) {
 func TestAdviceFitsTheCause(t *testing.T) {
 	alone := editGroup1(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
 	interrupted := editGroup1(func(g *fsm.Group) {
-		g.Backups = fsm.GroupBackups{Last: &fsm.BackupResult{Ending: fsm.Ending{Outcome: fsm.Interrupted}}}
+		g.Backups = fsm.GroupBackups{Last: &fsm.BackupResult{Outcome: fsm.Interrupted}}
 	})
 	for _, c := range []struct {
 		st                   view.Status

@@ -239,7 +239,7 @@ func TestLocate(t *testing.T) {
 		require.NoError(t, err, path)
 	}
 	m := pgmanager.Assemble(&host.Host{
-		Account: as, Log: slog.New(slog.DiscardHandler), Config: host.Config{DataDir: userLink},
+		Account: as, Log: slog.New(slog.DiscardHandler), DataDir: userLink,
 	})
 	err = m.Data.CheckReplaceable(datadir.RealLocation{data, false})
 	require.ErrorIs(t, err, fs.ErrPermission, "a path that another account controls")

@@ -89,7 +89,7 @@ func spawn(r StartRequest) (*postmaster, error) {
 	if err != nil {
 		return nil, refuse(ErrFailed, "could not start %s as uid %d: %v", r.Argv[0], r.UID, err)
 	}
-	p := &postmaster{proc: proc{pid: pid}, dir: r.Dir, as: as, pidfd: -1, started: time.Now()}
+	p := &postmaster{pid: pid, dir: r.Dir, as: as, pidfd: -1, started: time.Now()}
 	if seen, err := readProc(pid); err == nil {
 		p.proc = seen
 	}

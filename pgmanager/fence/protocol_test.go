@@ -112,8 +112,8 @@ var golden = []struct {
 		Response{ID: 14, Status: &Status{
 			Instance: "ab12", SentinelPID: 7, Role: RoleNone,
 			Watchdog: &WatchdogStatus{
-				WatchdogRequest: WatchdogRequest{Mode: WatchdogAutomatic, Device: "/dev/w"},
-				State:           WatchdogFailed, TimeoutMS: 2000, Problem: "why",
+				Mode: WatchdogAutomatic, Device: "/dev/w",
+				State: WatchdogFailed, TimeoutMS: 2000, Problem: "why",
 			},
 		}},
 		`{"id":14,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none",` +

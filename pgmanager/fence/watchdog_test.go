@@ -74,7 +74,7 @@ func (f *fakeDevice) abandon() { f.open = false }
 
 func newTestWatchdog(mode WatchdogMode, f *fakeDevice) *watchdog {
 	return &watchdog{
-		WatchdogRequest: WatchdogRequest{Mode: mode, Device: "/nowhere/watchdog"}, log: slog.New(slog.DiscardHandler),
+		Mode: mode, Device: "/nowhere/watchdog", log: slog.New(slog.DiscardHandler),
 		open: func(string) (device, error) {
 			if f == nil {
 				return nil, unix.ENOENT

@@ -69,7 +69,7 @@ func TestFindTools(t *testing.T) {
 	if got := host.FindUnusualDir(data); noPackage != nil && got != filepath.Join(bins, "16.2") {
 		t.Errorf("programs in PATH: got %q", got)
 	}
-	h := &host.Host{Config: host.Config{BinDir: filepath.Join(bins, "purged")}, Account: as}
+	h := &host.Host{BinDir: filepath.Join(bins, "purged"), Account: as}
 	pgtest.Contains(t, h.UseVersion(13), "purged does not contain postgres")
 	require.NoError(t, h.UseVersion(16), "the version of the data, after the removal of bin_dir")
 }

@@ -73,7 +73,7 @@ func (s WALScan) CatalogChangeInProgress(xmax uint32) (before time.Time, ok bool
 // database's files.
 func ScanWAL(backup BackupState, target RecoveryTarget, read ReadWAL) (WALScan, error) {
 	s := walScanner{
-		WALScan: WALScan{Control: backup.Control, catalogChanges: map[uint32]time.Time{}},
+		Control: backup.Control, catalogChanges: map[uint32]time.Time{},
 		origins: map[uint16]bool{}, commitTimestamps: backup.Control.TrackCommitTimestamp,
 	}
 	for _, id := range backup.Origins {

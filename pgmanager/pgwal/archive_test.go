@@ -126,7 +126,7 @@ func TestListen(t *testing.T) {
 
 // TestResolvePath checks that paths outside the data directory are refused.
 func TestResolvePath(t *testing.T) {
-	m := pgmanager.Assemble(&host.Host{Config: host.Config{DataDir: "/data"}})
+	m := pgmanager.Assemble(&host.Host{DataDir: "/data"})
 	for path, want := range map[string]string{
 		"pg_wal/RECOVERYXLOG": "/data/pg_wal/RECOVERYXLOG",
 		"/data/pg_wal/x":      "/data/pg_wal/x",

@@ -89,7 +89,7 @@ func TestExitReason(t *testing.T) {
 	} {
 		file := filepath.Join(t.TempDir(), "log")
 		require.NoError(t, os.WriteFile(file, []byte(tt.log), 0o600))
-		m := pgmanager.Assemble(&host.Host{Config: host.Config{ServerLogFile: file}})
+		m := pgmanager.Assemble(&host.Host{ServerLogFile: file})
 		if got := m.Startup.ExitReason(true); tt.exitedWithError && got != "" {
 			t.Errorf("%s: a FATAL message explains the exit of a server that had started: %q", tt.name, got)
 		}
@@ -113,12 +113,12 @@ func TestExitReason(t *testing.T) {
 			os.WriteFile(filepath.Join(dir, "a"), []byte(log), 0o600),
 			os.WriteFile(filepath.Join(dir, "current_logfiles"), []byte(format+" a\n"), 0o600),
 		))
-		m := pgmanager.Assemble(&host.Host{Config: host.Config{DataDir: dir, ServerLogFile: "/nowhere"}})
+		m := pgmanager.Assemble(&host.Host{DataDir: dir, ServerLogFile: "/nowhere"})
 		if got := m.Startup.ExitReason(false); got != `could not fdatasync file "000": Input/output error` {
 			t.Errorf("%s: %q", format, got)
 		}
 	}
-	withoutLog := pgmanager.Assemble(&host.Host{Config: host.Config{ServerLogFile: "/nowhere"}})
+	withoutLog := pgmanager.Assemble(&host.Host{ServerLogFile: "/nowhere"})
 	if got := withoutLog.Startup.ExitReason(true); got != "" {
 		t.Errorf("got %q without a log file", got)
 	}

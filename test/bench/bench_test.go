@@ -84,7 +84,7 @@ func TestGapAtFindsTheLongestGap(t *testing.T) {
 }
 
 func TestClientResult(t *testing.T) {
-	c := &client{kind: kind{name: "insert", rows: 2}, samples: []sample{
+	c := &client{name: "insert", rows: 2, samples: []sample{
 		op(-2500, -2400, "57P01"), op(-2300, -1990, ""), op(-1900, -1700, ""), op(-1700, -1500, ""), op(-1500, -50, ""),
 		op(-20, 400, ""), op(400, 410, "57P01"), op(410, 1000, ""),
 	}}
@@ -100,7 +100,7 @@ func TestClientResult(t *testing.T) {
 }
 
 func TestCountsLostAndTornRows(t *testing.T) {
-	c := &client{kind: kind{rows: 2}}
+	c := &client{rows: 2}
 	for _, first := range []int64{10, 20, 30} {
 		c.recordRows(first, true, nil)
 		c.recordRows(first+30, true, io.EOF)

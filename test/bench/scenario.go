@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/internal/cli/demo/workload"
 	"matriarch/internal/util/poll"
 )
 
@@ -270,7 +269,7 @@ func (st *testCluster) clients(sc scenario, first int64) ([]*client, error) {
 			return nil, err
 		}
 		out = append(out, &client{
-			kind: k, Session: workload.Session{DSN: dsn, Timeout: opTimeout},
+			kind: k, DSN: dsn, Timeout: opTimeout,
 			slots: st.slots, first: first + int64(i)*perClient,
 		})
 	}

@@ -98,7 +98,7 @@ func TestOnlyAnAbsentAgentExcusesARead(t *testing.T) {
 }
 
 func TestWrongReadFailsACase(t *testing.T) {
-	r := caseResult{matrixCase: matrixCase{system: matriarchSystem, failure: failure{limits: hostLimits}}}
+	r := caseResult{system: matriarchSystem, failure: failure{limits: hostLimits}}
 	r.WrongReads = 3
 	require.True(t, r.failsRun())
 	require.Contains(t, r.formatLine(), "3 stale or wrong reads")

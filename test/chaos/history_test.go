@@ -13,7 +13,7 @@ func TestCheckClones(t *testing.T) {
 	began := time.Now()
 	event := func(second time.Duration, kind fsm.EventKind, code fsm.ReasonCode) fsm.HistoryEntry {
 		return fsm.HistoryEntry{
-			At: began.Add(second * time.Second), Event: fsm.Event{Kind: kind, Subject: host(h1), Reason: code.With()},
+			At: began.Add(second * time.Second), Kind: kind, Subject: host(h1), Reason: code.With(),
 		}
 	}
 	kill := func(second time.Duration, node int) injectedFault {
@@ -44,7 +44,7 @@ func TestCheckClones(t *testing.T) {
 
 func TestInterruptedCloneJustifiesItsRepetition(t *testing.T) {
 	began := time.Now()
-	first := fsm.HistoryEntry{At: began, Event: fsm.Event{Kind: fsm.EventCloning, Subject: host(h1)}}
+	first := fsm.HistoryEntry{At: began, Kind: fsm.EventCloning, Subject: host(h1)}
 	second := first
 	second.At = began.Add(2 * rewindWindow)
 	second.Reason = fsm.ReasonCloning.With(fsm.Quote("unfinished clone"), host(h2))

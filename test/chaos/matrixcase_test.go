@@ -29,7 +29,7 @@ func TestCountErrors(t *testing.T) {
 }
 
 func TestGatewayMisses(t *testing.T) {
-	r := caseResult{matrixCase: matrixCase{system: matriarchSystem, failure: failure{limits: hostLimits}}}
+	r := caseResult{system: matriarchSystem, failure: failure{limits: hostLimits}}
 	require.Empty(t, r.listMisses())
 	r.ViaGateway = routeGap{Took: 6 * time.Second, Workload: "lock"}
 	r.NeedlessErrors = 1
@@ -43,7 +43,7 @@ func TestOnlyMatriarchHasGatewayClients(t *testing.T) {
 }
 
 func TestLoadMissesFailOnlyMatriarch(t *testing.T) {
-	r := caseResult{matrixCase: matrixCase{system: matriarchSystem, load: &loads[0]}}
+	r := caseResult{system: matriarchSystem, load: &loads[0]}
 	r.ViaProxy.Took = time.Minute
 	require.False(t, r.failsRun(), "slow commits are no miss")
 	for _, miss := range []loadResult{
@@ -68,7 +68,7 @@ func TestFindLongestGap(t *testing.T) {
 		if got.String() != want {
 			t.Errorf("at second %d: got %s, want %s", now, got, want)
 		}
-		r := caseResult{matrixCase: matrixCase{system: matriarchSystem, failure: failure{limits: hostLimits}}}
+		r := caseResult{system: matriarchSystem, failure: failure{limits: hostLimits}}
 		r.ViaProxy = got
 		if r.failsRun() != got.IsBlocked {
 			t.Errorf("a gap of %s has the misses %q", got, r.listMisses())

@@ -79,7 +79,7 @@ func TestConfigurationAndStateDirectory(t *testing.T) {
 		_, err = dir.Secret(statedir.Replication)
 		must(t, err)
 
-		store := host.StateStore{Host: &host.Host{Config: host.Config{RunDir: "state/pg"}}}
+		store := host.StateStore{Host: &host.Host{RunDir: "state/pg"}}
 		for path, value := range map[string]any{
 			store.Path():                       new(host.LocalState),
 			store.FlushFilePath():              new(host.FlushUpdate),

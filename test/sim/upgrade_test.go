@@ -46,7 +46,7 @@ func (s *scenario) upgradeWithFault(phase fsm.UpgradePhase, inject func(*scenari
 			_, _ = l.agent.node.Submit(ctx, c)
 		}
 	}
-	submit(fsm.UpgradeBegin{ID: "u", UpgradeOptions: fsm.UpgradeOptions{To: 17}})
+	submit(fsm.UpgradeBegin{ID: "u", To: 17})
 	u, isInjected := fsm.MajorUpgrade{Phase: fsm.UpgradePreparing}, false
 	for end := time.Now().Add(time.Minute); u.IsRunning() && time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		u = s.w.latestState().Cluster.Upgrade

@@ -108,7 +108,7 @@ func TestLocalReportsAFailedRewind(t *testing.T) {
 	for kind, want := range map[string]bool{"rewind": true, "clone": false} {
 		n := pgtest.NewFakeNode(t)
 		n.Must(n.State.MarkUnfinished(kind))
-		observer := Observer{server: server{pg: n.Instance}}
+		observer := Observer{pg: n.Instance}
 		local, err := observer.Local()
 		require.NoError(t, err, "after an unfinished %s", kind)
 		require.Equal(t, want, local.RewindFailed, "after an unfinished %s: %+v", kind, local)
@@ -137,7 +137,7 @@ func TestMissingVolumeCountsAsDamage(t *testing.T) {
 	h.Must(h.Data.RecordVolume())
 	h.Must(h.State.MarkUnfinished("clone"))
 	h.Must(os.Rename(h.Path("big"), h.Path("unmounted")))
-	observer := Observer{server: server{pg: h.Instance}}
+	observer := Observer{pg: h.Instance}
 	local, err := observer.Local()
 	require.NoError(t, err)
 	require.Contains(t, local.Damage, "volume may not be mounted")

@@ -35,7 +35,7 @@ func TestBarrierTerminatesSilentSender(t *testing.T) {
 	p.Must(syscall.Kill(receivers[0], syscall.SIGSTOP))
 	defer syscall.Kill(receivers[0], syscall.SIGCONT)
 
-	promoter := Promoter{server: server{pg: p.Instance}}
+	promoter := Promoter{pg: p.Instance}
 	p.Must(promoter.PassSyncBarrier(p.Ctx(), topology, conf))
 	require.True(t, slices.ContainsFunc(p.Observe().Senders,
 		func(s pgmanager.Sender) bool { return s.PID == neededSender.PID }), "the needed walsender was terminated")

@@ -94,7 +94,7 @@ func TestStandbyIsStuckAfterRepeatedAnswers(t *testing.T) {
 
 func TestAbandonedTimelineCausesOneRestart(t *testing.T) {
 	n := pgtest.NewFakeNode(t)
-	d := stallDetector{server: server{pg: n.Instance}}
+	d := stallDetector{pg: n.Instance}
 	for _, x := range []struct {
 		name          string
 		fetched       fsm.Timeline // Each timeline forks from timeline 1.
@@ -172,9 +172,8 @@ func TestAbandonedTimeline(t *testing.T) {
 			up = next.Upstream(s, pgtest.Epoch(3))
 			s.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, Upstream: &up})
 			awaitLog("new timeline 4 is not a child")
-			d := stallDetector{server: server{
-				pg: s.Instance, log: s.Host.Log, linkSecurity: func() fsm.LinkSecurity { return "" },
-			}}
+			d := stallDetector{
+				pg: s.Instance, log: s.Host.Log, linkSecurity: func() fsm.LinkSecurity { return "" }}
 			address := net.JoinHostPort(next.Host.Address, strconv.Itoa(next.Host.Port))
 			topology := agent.Topology{Members: []fsm.Node{{ID: next.ID, Postgres: address}}}
 			s.Eventually("is found stuck", func(o pgmanager.Observation) bool {

@@ -27,7 +27,7 @@ func TestTrimRemovesOnlyArchivedWALOfAbsentMembers(t *testing.T) {
 	status := func(name string) string { return p.Host.WALPath(pgwal.StatusDir, name+pgwal.DoneSuffix) }
 	p.Eventually("has archived", func(pgmanager.Observation) bool { return p.Host.Exists(status(names[4])) })
 	p.Must(os.Remove(status(names[0])))
-	trimmer := &walTrimmer{server: server{pg: p.Instance, log: p.Host.Log}}
+	trimmer := &walTrimmer{pg: p.Instance, log: p.Host.Log}
 	listLeft := func(free int64) (left []string) {
 		require.NoError(t, trimmer.trim(p.Ctx(), pgwal.Space{Free: free, Size: 1 << 40}))
 		for _, name := range names {

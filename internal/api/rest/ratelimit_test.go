@@ -139,7 +139,7 @@ func TestHTTPSHandshakeBytesAreBounded(t *testing.T) {
 
 func TestConcurrentRendersAreLimitedPerAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		source := &slowSource{fakeNode: fakeNode{st: viewtest.Status(viewtest.Coord1)}, finish: make(chan struct{})}
+		source := &slowSource{st: viewtest.Status(viewtest.Coord1), finish: make(chan struct{})}
 		defer close(source.finish)
 		s := New(Config{Source: source, Log: slog.New(slog.DiscardHandler), Access: Access{Names: testHostNames}})
 		for i := range 50 {

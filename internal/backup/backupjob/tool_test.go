@@ -14,7 +14,7 @@ import (
 // no tool once backups are off.
 func TestToolCacheFollowsSettings(t *testing.T) {
 	s := fsm.NewState()
-	h := &host.Host{Config: host.Config{DataDir: "/data"}}
+	h := &host.Host{DataDir: "/data"}
 	h.Postmaster = host.NewPostmaster(h)
 	k := &toolCache{pg: pgmanager.Assemble(h), self: "a"}
 	use := func(tool string) bool {

@@ -123,7 +123,7 @@ func TestRestoreWarnsOfPreparedTransactions(t *testing.T) {
 	f := newRestorableFake()
 	f.OnSubmit = func(c fsm.Command) (fsm.Result, error) {
 		restore := fsm.Restore{ID: c.(fsm.RestoreBegin).ID, Fork: &fsm.Fork{Prepared: 20}}
-		result := fsm.RestoreResult{Restore: restore, Ending: fsm.Ending{Outcome: fsm.Succeeded}}
+		result := fsm.RestoreResult{Restore: restore, Outcome: fsm.Succeeded}
 		f.EditGroup(1, func(g *fsm.Group) { g.LastRestore = &result })
 		return fsm.Result{OK: true}, nil
 	}
@@ -147,7 +147,7 @@ func TestRestoreNamesStartOfRestorePoint(t *testing.T) {
 	f.Leader.State.NamedPoints = []fsm.RestorePoint{{Name: "release", From: since, At: at}}
 	f.OnSubmit = func(c fsm.Command) (fsm.Result, error) {
 		plan, res := f.Leader.State.PlanRestore(c.(fsm.RestoreBegin), viewtest.Now)
-		result := fsm.RestoreResult{Restore: plan[0].Restore, Ending: fsm.Ending{Outcome: fsm.Succeeded}}
+		result := fsm.RestoreResult{Restore: plan[0].Restore, Outcome: fsm.Succeeded}
 		f.EditGroup(1, func(g *fsm.Group) { g.LastRestore = &result })
 		return res, nil
 	}

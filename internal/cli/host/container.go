@@ -85,7 +85,7 @@ func newEnroller(f *cmdutil.Factory) enroller {
 func (e enroller) Bootstrap(
 	ctx context.Context, cfg config.Config, settings fsm.Settings, d declaration.Declaration,
 ) (err error) {
-	opts := bootstrapOptions{hostOptions: hostOptions{cfg: cfg}, settings: settings, hasDatabases: true, declared: d}
+	opts := bootstrapOptions{cfg: cfg, settings: settings, hasDatabases: true, declared: d}
 	if r := d.Restore; r.From != "" {
 		from := fsm.Source{Tool: fsm.PgBackRest, Name: r.From + declaration.StanzaSuffix}
 		opts.fromBackup, err = parseFromBackupOptions(from, cmp.Or(r.To, fsm.Latest), r.Timelines)
@@ -120,7 +120,7 @@ func (e enroller) Join(
 	if err != nil {
 		return err
 	}
-	opts := joinOptions{hostOptions: hostOptions{cfg: cfg}, addr: token.Server, token: token, nodeID: invitation.NodeID}
+	opts := joinOptions{cfg: cfg, addr: token.Server, token: token, nodeID: invitation.NodeID}
 	opts.fromBackup = invitation.MustRestore
 	opts.lockedRoles = roles.ListWithPasswords()
 	return join(ctx, e.f, opts, nil)

@@ -27,7 +27,7 @@ func invokeDoctor(t *testing.T, facts doctor.Facts, args ...string) (clitest.Res
 
 func TestDoctor(t *testing.T) {
 	facts := doctor.Facts{
-		Request:    doctor.Request{ConfigFile: "/etc/matriarch/matriarch.yml", Config: config.Default().Complete()},
+		ConfigFile: "/etc/matriarch/matriarch.yml", Config: config.Default().Complete(),
 		User:       "postgres",
 		Validation: preflight.Result{Fatal: []error{errors.New("no PostgreSQL found")}},
 	}

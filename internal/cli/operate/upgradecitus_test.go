@@ -16,7 +16,7 @@ import (
 
 func TestUpgradeCitus(t *testing.T) {
 	installation := func(library, installed fsm.CitusVersion) upgrade.Installation {
-		return upgrade.Installation{CitusVersions: fsm.CitusVersions{Library: library, Package: installed}}
+		return upgrade.Installation{Library: library, Package: installed}
 	}
 	for _, c := range []struct {
 		name     string

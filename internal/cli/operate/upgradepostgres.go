@@ -40,10 +40,8 @@ func upgradePostgresCommand(f *cmdutil.Factory) *cli.Command {
 func upgradePostgres(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	begin := fsm.UpgradeBegin{
 		ID: upgradeops.NewID(), By: f.Ops.By, AcceptLoss: c.Bool("accept-data-loss"),
-		UpgradeOptions: fsm.UpgradeOptions{
-			To: c.Int("to"), DropSlots: c.Bool("drop-slots"), TrustOwners: c.Bool("trust-owners"),
-			OneCopy: c.Bool("one-copy"),
-		},
+		To: c.Int("to"), DropSlots: c.Bool("drop-slots"), TrustOwners: c.Bool("trust-owners"),
+		OneCopy: c.Bool("one-copy"),
 	}
 	last := st.State.Cluster.Upgrade
 	var question string

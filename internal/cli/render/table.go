@@ -59,5 +59,5 @@ func Pairs(w tty.Stream, kv ...string) {
 
 // Step returns a progress line that has only a name and a description, and no byte counts.
 func Step(name, what string) progress.Task {
-	return progress.Task{Name: name, Stats: progress.Stats{Activity: what}}
+	return progress.Task{Name: name, Activity: what}
 }

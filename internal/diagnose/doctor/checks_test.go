@@ -32,12 +32,10 @@ func healthyFacts() Facts {
 		}
 	}
 	return Facts{
-		Request: Request{
-			Config: cfg, ConfigFile: "/etc/matriarch/matriarch.yml", Configured: true, AgentPID: 7,
-			PeerClocks: []PeerClock{{"n2", 20 * time.Millisecond, time.Millisecond}},
-			Endpoints: []Endpoint{
-				{Node: "n2", Service: "the peer port", Addr: "10.0.0.2:7400", Took: time.Millisecond},
-			},
+		Config: cfg, ConfigFile: "/etc/matriarch/matriarch.yml", Configured: true, AgentPID: 7,
+		PeerClocks: []PeerClock{{"n2", 20 * time.Millisecond, time.Millisecond}},
+		Endpoints: []Endpoint{
+			{Node: "n2", Service: "the peer port", Addr: "10.0.0.2:7400", Took: time.Millisecond},
 		},
 		Now: now, IsMember: true, SentinelUp: true, User: "postgres",
 		PostgreSQL: PostgreSQL{

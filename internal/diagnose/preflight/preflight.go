@@ -75,7 +75,7 @@ func (r Result) Errors() []error { return errlist.Flatten(slices.Concat(r.Fatal,
 // CheckRemainingKeys completes err, an error of config.Load or Config.Validate, with the objections to the valid
 // settings. Invalid keys take their defaults, and the checks that depend on them are skipped. The result includes err.
 func CheckRemainingKeys(ctx context.Context, err error, o Options) Result {
-	c := checker{Result: Result{Fatal: []error{err}}, o: o}
+	c := checker{Fatal: []error{err}, o: o}
 	var ok bool
 	c.invalid, ok = errors.AsType[*config.InvalidError](err)
 	if !ok {

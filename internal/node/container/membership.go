@@ -70,7 +70,7 @@ func newInvitationRequest(env Environment, others []discovery.Answer) discovery.
 	earlier := others[:max(0, slices.Index(env.Hosts, env.Host))]
 	mayShareGroup := func(a discovery.Answer) bool { return a.Err != nil || a.Group == env.Group }
 	return discovery.InvitationRequest{
-		Member: discovery.Member{Name: env.Name, Host: env.Host, Group: env.Group}, UsesCitus: env.UsesCitus,
+		Name: env.Name, Host: env.Host, Group: env.Group, UsesCitus: env.UsesCitus,
 		Database: env.Database, IsFirstOfGroup: !slices.ContainsFunc(earlier, mayShareGroup),
 	}
 }

@@ -51,8 +51,8 @@ func TestFindFormerNodeID(t *testing.T) {
 }
 
 func TestOnlyTheFirstContainerOfAGroupRestores(t *testing.T) {
-	env := Environment{Peers: Peers{Hosts: []string{"a", "b", "c"}}, Host: "b", Group: 1}
-	sameGroup := discovery.Answer{Status: discovery.Status{Group: 1}}
+	env := Environment{Hosts: []string{"a", "b", "c"}, Host: "b", Group: 1}
+	sameGroup := discovery.Answer{Group: 1}
 	for _, tc := range []struct {
 		earlier discovery.Answer
 		want    bool

@@ -15,8 +15,8 @@ import (
 
 func TestCheckMayStop(t *testing.T) {
 	var (
-		stopping    = discovery.Answer{Status: discovery.Status{IsStopping: true}}
-		justStarted = discovery.Answer{Status: discovery.Status{HasStartedRecently: true}}
+		stopping    = discovery.Answer{IsStopping: true}
+		justStarted = discovery.Answer{HasStartedRecently: true}
 		unreachable = discovery.Answer{Err: errors.New("timeout")}
 		newSecret   = discovery.Answer{Err: discovery.ErrSecretMismatch}
 	)
@@ -49,7 +49,7 @@ func TestCheckMayStop(t *testing.T) {
 }
 
 func TestWaitEndsIfAllNodesStop(t *testing.T) {
-	terminating := discovery.Answer{Status: discovery.Status{IsTerminating: true}}
+	terminating := discovery.Answer{IsTerminating: true}
 	unreachable := discovery.Answer{Err: errors.New("timeout")}
 	status := newStatus() // Node e sends no keepalives, and f is the only node that is not a voter.
 	status.State.Groups[0] = fsm.Group{Mode: fsm.Quorum, Lease: fsm.Lease{Holder: "a"}}

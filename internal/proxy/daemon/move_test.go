@@ -43,7 +43,7 @@ func (partitionedAgent) AskAboutBackend(ctx context.Context, q proxy.BackendQues
 	if q.Node == "away" {
 		<-ctx.Done()
 	}
-	return proxy.BackendReply{Reply: session.Reply{Answer: session.IsCancellable}}, ctx.Err()
+	return proxy.BackendReply{Answer: session.IsCancellable}, ctx.Err()
 }
 
 func TestUnreachableNodeLeavesRoomForOtherQuestions(t *testing.T) {

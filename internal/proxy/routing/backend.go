@@ -47,7 +47,7 @@ func (a proxyAgent) AskAboutBackend(ctx context.Context, q proxy.BackendQuestion
 }
 
 func newReply(answer session.Answer) proxy.BackendReply {
-	return proxy.BackendReply{Reply: session.Reply{Answer: answer}}
+	return proxy.BackendReply{Answer: answer}
 }
 
 // listOtherPrimaries returns the nodes that must confirm a commit besides the backend's own.

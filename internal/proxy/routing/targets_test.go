@@ -319,7 +319,7 @@ func TestFindOperations(t *testing.T) {
 		return &fsm.Operation{ID: "running", Kind: fsm.Switchover, Phase: phase, Epoch: now}
 	}
 	succeeded := func(kind fsm.OperationKind, epoch fsm.Epoch) *fsm.Operation {
-		return &fsm.Operation{ID: "last", Kind: kind, Epoch: epoch, Ending: fsm.Ending{Outcome: fsm.Succeeded}}
+		return &fsm.Operation{ID: "last", Kind: kind, Epoch: epoch, Outcome: fsm.Succeeded}
 	}
 	for name, tc := range map[string]struct {
 		op, last            *fsm.Operation

@@ -80,7 +80,7 @@ func (p *Parameters) Guess(text []byte) {
 // supplies the parts after sql. Scan returns the numbers of the bind parameters that are names for set_config. The
 // caller must pass their values to Add, or else set IsIncomplete.
 func (p *Parameters) Scan(sql []byte, readMore func() []byte) (namePositions []int) {
-	s := scanner{lexer: lexer{input: sql, readMore: readMore}, found: p}
+	s := scanner{input: sql, readMore: readMore, found: p}
 	s.scanAll()
 	p.IsIncomplete = p.IsIncomplete || s.hasComputedName
 	return s.namePositions
@@ -176,7 +176,7 @@ func startsWith(text []byte, keyword string) bool {
 
 // scanTextAsSQL reads the current token's text as SQL, and reports whether that SQL computes a name.
 func (s *scanner) scanTextAsSQL() (hasComputedName bool) {
-	inner := scanner{lexer: lexer{input: s.text}, found: s.found, depth: s.depth + 1}
+	inner := scanner{input: s.text, found: s.found, depth: s.depth + 1}
 	if inner.depth <= maxDepth {
 		inner.scanAll()
 	}

@@ -64,7 +64,7 @@ func checkLink(ctx context.Context, r *ops.Runner, st view.Status, to fsm.Site) 
 		}
 	}
 	defer r.ShowProgress()
-	r.ShowProgress(progress.Task{Name: "checking", Stats: progress.Stats{Activity: "measuring the link"}})
+	r.ShowProgress(progress.Task{Name: "checking", Activity: "measuring the link"})
 	var tests errgroup.Group
 	for _, n := range standbys {
 		tests.Go(func() error {
@@ -254,7 +254,7 @@ func RemoveOmittedGroups(ctx context.Context, r *ops.Runner, groups []fsm.GroupI
 			_, last = plan.Run(ctx)
 		}
 		if last != nil {
-			r.ShowProgress(progress.Task{Name: "removing groups", Stats: progress.Stats{Activity: last.Error()}})
+			r.ShowProgress(progress.Task{Name: "removing groups", Activity: last.Error()})
 		}
 		return last == nil, nil
 	})
@@ -271,7 +271,7 @@ func await(ctx context.Context, r *ops.Runner, timeout time.Duration, check func
 			obstacle = check(st)
 		}
 		if obstacle != nil {
-			r.ShowProgress(progress.Task{Name: "waiting", Stats: progress.Stats{Activity: obstacle.Error()}})
+			r.ShowProgress(progress.Task{Name: "waiting", Activity: obstacle.Error()})
 		}
 		return obstacle == nil, nil
 	})

@@ -61,7 +61,7 @@ func TestLive(t *testing.T) {
 	var pipe, terminal strings.Builder
 	for _, l := range []*Live{NewLive(&pipe), NewLive(Stream{Writer: &terminal, Width: 80, Cursor: true})} {
 		for done := range int64(101) {
-			l.Show(progress.Task{Stats: progress.Stats{Activity: "cloning", Done: done, Total: 100}, Name: "a"})
+			l.Show(progress.Task{Activity: "cloning", Done: done, Total: 100, Name: "a"})
 		}
 		l.Show()
 	}

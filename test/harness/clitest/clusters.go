@@ -50,17 +50,16 @@ func Eventful() *Fake {
 	f.Leader.State.History[1] = append(f.Leader.State.History[1],
 		fsm.HistoryEntry{
 			Index: 12, At: at, Epoch: viewtest.Epoch,
-			Event: fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work2, Timeline: 2, Cause: fsm.CauseFirstCommit},
+			Kind: fsm.EventOpened, Node: viewtest.Work2, Timeline: 2, Cause: fsm.CauseFirstCommit,
 			Timing: &fsm.Timing{Steps: []fsm.TimedEvent{
-				{Event: fsm.Event{Kind: fsm.EventLastKeepalive}},
-				{Event: fsm.Event{Kind: fsm.EventGranted}, MS: 1065},
-				{Event: fsm.Event{Kind: fsm.EventOpened}, MS: 1840},
+				{Kind: fsm.EventLastKeepalive},
+				{Kind: fsm.EventGranted, MS: 1065},
+				{Kind: fsm.EventOpened, MS: 1840},
 			}},
 		},
-		fsm.HistoryEntry{Index: 13, At: at, Event: fsm.Event{
+		fsm.HistoryEntry{Index: 13, At: at,
 			Kind: fsm.EventOperationPlanned, Operation: fsm.Switchover, By: fsm.UserAuthor("anna"),
-			Time: time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC),
-		}})
+			Time: time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC)})
 	f.OnCitus = func(fsm.NodeID, string, citusops.Request) ([]citusops.Answer, error) {
 		row := citus.NodeRow{NodeID: 2, Group: 1, Role: "primary", Addr: "10.0.0.4:5432", Active: true}
 		return []citusops.Answer{{Status: &citus.DatabaseStatus{

@@ -180,10 +180,8 @@ type FakeNode struct {
 func NewFakeNode(t *testing.T) *FakeNode {
 	base := t.TempDir()
 	h := &FakeNode{T: t, Base: base, Instance: pgmanager.Assemble(&host.Host{
-		Config: host.Config{
-			DataDir: filepath.Join(base, "pgdata"), RunDir: filepath.Join(base, "run"),
-			SocketDir: filepath.Join(base, "sock"), Port: 5432,
-		},
+		DataDir: filepath.Join(base, "pgdata"), RunDir: filepath.Join(base, "run"),
+		SocketDir: filepath.Join(base, "sock"), Port: 5432,
 		Log: slog.New(slog.DiscardHandler), Account: osuser.Account{UID: uint32(os.Geteuid())},
 	})}
 	h.Host.Postmaster = host.NewPostmaster(h.Host)

@@ -150,14 +150,13 @@ func (c *Cluster) build() {
 	c.Now = c.Now.Add(14 * time.Minute)
 	c.Elect("work1-2")
 	c.Apply(fsm.RecordTiming{Group: 1, Epoch: c.State.Groups[1].Epoch, Timing: fsm.Timing{Steps: []fsm.TimedEvent{
-		{Event: fsm.Event{Kind: fsm.EventLastKeepalive, Node: "work1-1"}},
-		{MS: 1020, Event: fsm.Event{
+		{Kind: fsm.EventLastKeepalive, Node: "work1-1"},
+		{MS: 1020,
 			Kind: fsm.EventRevoked, Rule: "C130", Class: decide.ClassHolderDead,
-			Reason: fsm.Quote("work1-1 has been silent for 1s"),
-		}},
-		{MS: 1065, Event: fsm.Event{Kind: fsm.EventGranted, Node: "work1-2", Reason: fsm.Quote("it has every commit")}},
-		{MS: 1610, Event: fsm.Event{Kind: fsm.EventPromoted, Node: "work1-2", Parent: 2, Timeline: 3, LSN: 64 << 20}},
-		{MS: 1840, Event: fsm.Event{Kind: fsm.EventOpened, Node: "work1-2", Cause: fsm.CauseFirstCommit}},
+			Reason: fsm.Quote("work1-1 has been silent for 1s")},
+		{MS: 1065, Kind: fsm.EventGranted, Node: "work1-2", Reason: fsm.Quote("it has every commit")},
+		{MS: 1610, Kind: fsm.EventPromoted, Node: "work1-2", Parent: 2, Timeline: 3, LSN: 64 << 20},
+		{MS: 1840, Kind: fsm.EventOpened, Node: "work1-2", Cause: fsm.CauseFirstCommit},
 	}}})
 	c.Now = c.Now.Add(2 * time.Hour)
 }

@@ -8,7 +8,7 @@ import (
 )
 
 func TestCheckFilesApplied(t *testing.T) {
-	answer := func(f Files) Answer { return Answer{Status: Status{Host: "b", Files: f}} }
+	answer := func(f Files) Answer { return Answer{Host: "b", Files: f} }
 	applied := answer(Files{Digest: "new"})
 	for _, tc := range []struct {
 		other   Answer
@@ -31,10 +31,10 @@ func TestCheckFilesApplied(t *testing.T) {
 
 func TestCheckNoRollingUpdate(t *testing.T) {
 	answers := []Answer{
-		{Status: Status{Host: "a"}},
-		{Status: Status{Host: "b", IsTerminating: true}},
-		{Status: Status{Host: "c"}, Err: io.EOF},
-		{Status: Status{Host: "d", HasStartedRecently: true}},
+		{Host: "a"},
+		{Host: "b", IsTerminating: true},
+		{Host: "c", Err: io.EOF},
+		{Host: "d", HasStartedRecently: true},
 	}
 	if err := CheckNoRollingUpdate(answers); !strings.HasSuffix(fmt.Sprint(err), ": b, c, d") {
 		t.Error(err)

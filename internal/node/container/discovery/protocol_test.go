@@ -40,7 +40,7 @@ func TestClientWithTheSecret(t *testing.T) {
 	require.Error(t, answers[1].Err)
 	require.Empty(t, answers[1].ClusterID)
 	for _, name := range []string{"good", "wrong", "early"} {
-		got, err := c.RequestInvitation(t.Context(), "127.0.0.1", InvitationRequest{Member: Member{Name: name}})
+		got, err := c.RequestInvitation(t.Context(), "127.0.0.1", InvitationRequest{Name: name})
 		_, isRefused := errors.AsType[*RefusedError](err)
 		if (got.Token != "") != (name == "good") || isRefused != (name == "wrong") {
 			t.Errorf("%s: %+v, %v", name, got, err)

@@ -10,11 +10,11 @@ import (
 )
 
 var (
-	empty      = Answer{Status: Status{FirstPeer: "a"}}
-	member     = Answer{Status: Status{FirstPeer: "a", ClusterID: "one", HasSeenCluster: true}}
-	foreign    = Answer{Status: Status{FirstPeer: "a", ClusterID: "two", HasSeenCluster: true}}
-	joining    = Answer{Status: Status{FirstPeer: "a", HasSeenCluster: true}}
-	reordered  = Answer{Status: Status{FirstPeer: "b"}}
+	empty      = Answer{FirstPeer: "a"}
+	member     = Answer{FirstPeer: "a", ClusterID: "one", HasSeenCluster: true}
+	foreign    = Answer{FirstPeer: "a", ClusterID: "two", HasSeenCluster: true}
+	joining    = Answer{FirstPeer: "a", HasSeenCluster: true}
+	reordered  = Answer{FirstPeer: "b"}
 	down       = Answer{Err: errors.New("no such host")}
 	mismatched = Answer{Err: ErrSecretMismatch}
 )
@@ -69,7 +69,7 @@ func TestCheckNoMemberOmitted(t *testing.T) {
 		for host := range strings.FieldsSeq(hosts) {
 			answer := Answer{Status{Host: host}, down.Err}
 			if host == "c" {
-				answer = Answer{Status: Status{Host: host, Members: members}}
+				answer = Answer{Host: host, Members: members}
 			}
 			answers = append(answers, answer)
 		}
