@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"sync"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -125,7 +126,7 @@ func TestHTTPSHandshakeBytesAreBounded(t *testing.T) {
 		answered := 0
 		for range 20 { // Together, the requests exceed what one request may send.
 			r, _ := http.NewRequestWithContext(t.Context(), "HEAD", "https://"+l.Addr().String()+"/primary", nil)
-			r.Header["Padding"] = make([]string, 1000)
+			r.Header.Set("Padding", strings.Repeat("x", 11000))
 			if res, err := client.RoundTrip(r); err == nil {
 				res.Body.Close()
 				answered++
