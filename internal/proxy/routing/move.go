@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/local/env"
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/daemon"
@@ -58,6 +59,12 @@ func (a proxyAgent) BroadcastCancel(ctx context.Context, key []byte) (bool, erro
 // HandleCalls registers the RPCs of the proxies. The proxy p is nil on a node that has none. The function fault returns
 // the result of the local health check, and isSuspended whether the local primary is suspended.
 func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy, fault func() fsm.Condition, isSuspended func() bool) {
+	if p != nil {
+		p.targets.withdrawal.isUnhealthy = func(id fsm.NodeID) bool {
+			code := fault().Code
+			return id == e.Self.NodeID && code != "" && !decide.StillAcceptsWrites(code)
+		}
+	}
 	proxy.CanCommit.Handle(e.Router, func(ctx context.Context, epoch fsm.Epoch) (bool, error) {
 		if isSuspended() { // The server would look slow, and keep its clients until its lease ends.
 			return false, nil

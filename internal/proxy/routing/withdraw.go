@@ -21,6 +21,8 @@ const withdrawAfter = 2 * time.Second
 // the servers on lost hosts and, while that state is stale, the primaries that do not confirm that they can commit.
 type withdrawal struct {
 	isLost func(fsm.NodeID) bool
+	// isUnhealthy reports whether a node is this one, and its health check has found a hang. It may be nil.
+	isUnhealthy func(fsm.NodeID) bool
 	// confirm returns an error unless a primary can commit. The duration is the age of this node's state.
 	confirm func(context.Context, proxy.Target, time.Duration) error
 
@@ -74,6 +76,10 @@ func (w *withdrawal) check(ctx context.Context, t proxy.Target) (err error) {
 	switch {
 	case w.isLost(t.Node):
 		err = errors.New("its host does not answer")
+	case w.isStale && !t.Epoch.IsZero() && w.isUnhealthy != nil && w.isUnhealthy(t.Node):
+		// The health check has waited already, and this node will not learn of the successor.
+		err = errors.New("it is unhealthy, and this node's cluster state is too stale to name a successor")
+		w.unusableSince.Store(id, began.Add(-withdrawAfter))
 	case w.isStale && !t.Epoch.IsZero(): // The clients of a standby do not expect current data.
 		err = w.confirm(ctx, t, time.Since(w.advancedAt))
 	}

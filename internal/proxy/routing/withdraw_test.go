@@ -130,3 +130,18 @@ func TestCertificatesAreReadAgainOnAnIdleCluster(t *testing.T) {
 		}
 	})
 }
+
+func TestUnhealthyPrimaryWithStaleStateIsGivenUpAtOnce(t *testing.T) {
+	w := &withdrawal{
+		isLost: func(fsm.NodeID) bool { return false }, isUnhealthy: func(fsm.NodeID) bool { return true },
+		state: newCitusState(),
+	}
+	primary := proxy.Target{Node: "c1", Name: "c1", Epoch: fsm.Epoch{N: 1}}
+	if err := w.check(t.Context(), primary); err != nil {
+		t.Errorf("with a current state, the clients wait for the successor: %v", err)
+	}
+	w.isStale = true
+	if w.check(t.Context(), primary) == nil {
+		t.Error("the primary is still in use")
+	}
+}
