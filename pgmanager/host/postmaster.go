@@ -142,6 +142,16 @@ func (pm *Postmaster) TerminateWALReceiver(ctx context.Context) error {
 	return pm.terminateChildren(ctx, "walreceiver", spareNone)
 }
 
+// EndHungWALReceiver terminates a walreceiver that may be stopped by a signal. If kills is set, it kills the process
+// instead, which the postmaster treats as a crash. It does not wait.
+func (*Postmaster) EndHungWALReceiver(pid int, kills bool) error {
+	const kind = "walreceiver"
+	if kills {
+		return signalChild(pid, kind, syscall.SIGKILL)
+	}
+	return errors.Join(signalChild(pid, kind, syscall.SIGTERM), signalChild(pid, kind, syscall.SIGCONT))
+}
+
 // TerminateWALSenders terminates all walsenders with signals, without using SQL. This speeds up a fast shutdown, which
 // otherwise waits until the walsenders have sent all WAL.
 func (pm *Postmaster) TerminateWALSenders(ctx context.Context) error {
@@ -169,7 +179,7 @@ func (pm *Postmaster) terminateChildren(ctx context.Context, kind string, isSpar
 			return err
 		}
 		for _, pid := range pids {
-			if err := terminate(pid, kind); err != nil {
+			if err := signalChild(pid, kind, syscall.SIGTERM); err != nil {
 				return err
 			}
 		}
@@ -181,8 +191,8 @@ func (pm *Postmaster) terminateChildren(ctx context.Context, kind string, isSpar
 	}
 }
 
-// terminate sends SIGTERM if the PID still belongs to a PostgreSQL process of the given kind, such as "walsender".
-func terminate(pid int, kind string) error {
+// signalChild sends a signal if the PID still belongs to a PostgreSQL process of the given kind, such as "walsender".
+func signalChild(pid int, kind string, signal syscall.Signal) error {
 	p, err := os.FindProcess(pid)
 	if err != nil {
 		return nil // gone
@@ -191,7 +201,7 @@ func terminate(pid int, kind string) error {
 	if !isProcessOfKind(pid, kind) {
 		return nil
 	}
-	if err := p.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
+	if err := p.Signal(signal); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
 	return nil

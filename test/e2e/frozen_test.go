@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
 
@@ -42,4 +43,17 @@ func TestFrozenWorker(t *testing.T) {
 		}
 		return err
 	})
+}
+
+// TestFrozenReceiverIsReplaced freezes the walreceiver of the only standby that can acknowledge a commit.
+func TestFrozenReceiverIsReplaced(t *testing.T) {
+	t.Parallel()
+	c := startMovingCluster(cluster.New(t), "n2")
+	primary, standby := c.Nodes[0], c.Nodes[1]
+	runCommand(c, primary, "config", "set", "strict=true", "--yes")
+	reader, err := standby.Connect(t.Context(), "postgres")
+	require.NoError(t, err)
+	standby.FreezeReceiver()
+	primary.Exec("app", "INSERT INTO writes VALUES (1)")
+	require.NoError(t, reader.Ping(t.Context()), "the standby was restarted")
 }

@@ -30,7 +30,7 @@ func TestProxyKeepsCancelFromWaitingCommit(t *testing.T) {
 	wantSQLState(t, timedOut, procedure, "")
 	cancelAt("PgSleep", "DO $$ BEGIN PERFORM pg_sleep(180); EXCEPTION WHEN query_canceled THEN END $$", "")
 
-	standby.FreezeReceiver()
+	primary.FreezeSenders()
 	cancelAt("PgSleep", "SELECT pg_sleep(180)", "57014")
 	cancelAt("SyncRep", "INSERT INTO writes VALUES (2)", "08007")
 	wantSQLState(t, timedOut, "SET statement_timeout = '1s'", "")

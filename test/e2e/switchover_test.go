@@ -110,10 +110,11 @@ func TestSwitchover(t *testing.T) {
 		to.Exec("postgres", "SELECT pg_wal_replay_pause()")
 		refused("replay is paused", "--dry-run")
 		to.Exec("postgres", "SELECT pg_wal_replay_resume()")
-		to.FreezeReceiver()
-		refused("the walreceiver hangs")
-		to.PowerOff()
-		to.Start()
+		sender := query[int](t, old,
+			"SELECT pid FROM pg_stat_replication WHERE application_name LIKE 'm\\_"+to.Name+"%'")
+		require.NoError(t, syscall.Kill(sender, syscall.SIGSTOP)) // Matriarch would replace a frozen walreceiver.
+		refused("the standby appears to stream, but receives nothing")
+		require.NoError(t, syscall.Kill(sender, syscall.SIGCONT))
 		c.WaitHealthy()
 	})
 

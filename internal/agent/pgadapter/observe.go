@@ -3,6 +3,7 @@ package pgadapter
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -86,6 +87,9 @@ func (ob *Observer) Local() (decide.Local, error) {
 	}
 	if data.Damage != nil && local.Unfinished == "" {
 		local.Damage = "the data directory is damaged: " + data.Damage.Error()
+		if errors.Is(data.Damage, fs.ErrPermission) {
+			local.Damage = data.Damage.Error()
+		}
 	}
 	if pid, ok := ob.pg.Host.Postmaster.Running(); ok && pid != ob.sentinel.Status().Postmaster {
 		local.Unmanaged = true
@@ -180,7 +184,7 @@ func (ob *Observer) addStandbyFacts(
 		pg.EndTimeline, pg.End = ob.findDelayedWALEnd(t.Group.Epoch, o)
 	}
 	if o.Receiver != nil {
-		ob.observeReceiver(o, out)
+		ob.observeReceiver(t.Group, o, out)
 	}
 	pg.CopySlots = ob.slots.needsRestart(t)
 	out.Conditions.Add(ob.slots.checkSlotCopies(t, o))

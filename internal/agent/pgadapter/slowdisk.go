@@ -17,6 +17,9 @@ const (
 	// receiverHangsAfter is how long a walreceiver may show no sign of work before an earlier slow flush stops
 	// excusing it.
 	receiverHangsAfter = 3 * time.Second
+	// A walreceiver without a sign of work is asked to exit after terminateReceiverAfter, and PostgreSQL starts
+	// another. After killReceiverAfter it is killed, which restarts the standby.
+	terminateReceiverAfter, killReceiverAfter = 5 * time.Second, 7 * time.Second
 )
 
 // slowDiskDetector notices that a standby's walreceiver waits long for a disk that still works. The primary sees only
@@ -32,19 +35,20 @@ type slowDiskDetector struct {
 
 // receiverSigns changes while a walreceiver works.
 type receiverSigns struct {
+	pid        int
 	wakeups    uint64
 	diskWrites uint64 // 0 unless the walreceiver waits for the disk
 }
 
-// isHung records an observation of the walreceiver. It reports whether that process has for some time neither run, nor
+// measureHang records an observation of the walreceiver. It returns for how long that process has neither run, nor
 // waited for WAL or for a disk that works.
-func (d *slowDiskDetector) isHung(now time.Time, signs receiverSigns, isReady func() bool) bool {
+func (d *slowDiskDetector) measureHang(now time.Time, signs receiverSigns, isReady func() bool) time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if signs != d.last || isReady() {
 		d.last, d.workedAt = signs, now
 	}
-	return now.Sub(d.workedAt) >= receiverHangsAfter
+	return now.Sub(d.workedAt)
 }
 
 // flushWait describes a standby when its walreceiver was first seen to wait for the disk.
@@ -75,16 +79,26 @@ func (d *slowDiskDetector) check(
 	return fsm.Condition{}
 }
 
-// observeReceiver adds to a standby's observation whether its walreceiver is slow or hung.
-func (ob *Observer) observeReceiver(o pgmanager.Observation, out *agent.Observation) {
+// observeReceiver adds to a standby's observation whether its walreceiver is slow or hung. It ends one that
+// stays hung, because commits may have no other standby to wait for.
+func (ob *Observer) observeReceiver(g fsm.Group, o pgmanager.Observation, out *agent.Observation) {
 	now, h, disk := time.Now(), ob.pg.Host, ob.pg.Data.WALDisk()
 	receiver, _ := host.ReadProcess(o.Receiver.PID)
 	out.Conditions.Add(ob.slowDisk.check(now, receiver, o.ReceiveLSN, disk.CountWrites))
-	signs := receiverSigns{wakeups: h.CountWakeups(receiver.PID)}
+	signs := receiverSigns{pid: receiver.PID, wakeups: h.CountWakeups(receiver.PID)}
 	if receiver.IsWaitingForDisk {
 		signs.diskWrites = disk.CountWrites()
 	}
-	out.IsReceiverHung = ob.slowDisk.isHung(now, signs, func() bool {
+	hang := ob.slowDisk.measureHang(now, signs, func() bool {
 		return receiver.IsRunnable || h.IsWaitingForEvents(receiver.PID)
 	})
+	out.IsReceiverHung = hang >= receiverHangsAfter
+	if hang < terminateReceiverAfter || signs.wakeups == 0 || g.Maintenance != nil { // Some kernels count no wakeups.
+		return
+	}
+	// A walreceiver may also wait for a lock whose holder waits for the disk. No signal helps then.
+	if !ob.pg.Monitor.ReadActivity().IsWaitingForDisk {
+		err := h.Postmaster.EndHungWALReceiver(receiver.PID, hang >= killReceiverAfter)
+		ob.log.Warn("ending the walreceiver, because it hangs", "pid", receiver.PID, "error", err)
+	}
 }

@@ -41,13 +41,14 @@ func TestReceiverHangsOnlyWithoutWork(t *testing.T) {
 		isReady, isHung bool
 	}{
 		"it waits for WAL":               {signs: receiverSigns{wakeups: 1}, isReady: true},
+		"it is a new process":            {signs: receiverSigns{pid: 2, wakeups: 1}},
 		"it has run":                     {signs: receiverSigns{wakeups: 2}},
 		"it waits for a disk that works": {signs: receiverSigns{wakeups: 1, diskWrites: 1}},
 		"it stands still":                {signs: receiverSigns{wakeups: 1}, isHung: true},
 	} {
 		var d slowDiskDetector
 		now, isReady := time.Now(), func() bool { return c.isReady }
-		require.False(t, d.isHung(now, receiverSigns{wakeups: 1}, isReady), name)
-		require.Equal(t, c.isHung, d.isHung(now.Add(receiverHangsAfter), c.signs, isReady), name)
+		require.Zero(t, d.measureHang(now, receiverSigns{wakeups: 1}, isReady), name)
+		require.Equal(t, c.isHung, d.measureHang(now.Add(time.Second), c.signs, isReady) == time.Second, name)
 	}
 }
