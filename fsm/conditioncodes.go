@@ -510,7 +510,8 @@ var (
 	) string {
 		return choose(onlyProcesses, "PostgreSQL processes do not exit: they are blocked on a hung disk, or are "+
 			"stopped (SIGSTOP)",
-			"the file system of the data directory is not responding; check the disk and the kernel log")
+			"the file system of the data directory, of pg_wal or of a tablespace is not responding; check the disks "+
+				"and the kernel log")
 	})
 	FaultReadOnly = coded.Declare1(conditionCode("read_only", "node-unhealthy"), func(path arg[string]) string {
 		return choose(path, "the file system of "+string(path)+" is read-only",
@@ -547,7 +548,7 @@ var (
 		path arg[string], megabytes arg[int64],
 	) string {
 		return fmt.Sprintf("the disk of %s is full or has less than %s MB free; free some space, because "+
-			"PostgreSQL shuts down when it cannot write WAL", path, megabytes)
+			"writes fail on a full disk", path, megabytes)
 	})
 )
 

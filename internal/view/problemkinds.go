@@ -220,7 +220,7 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{"remove what holds back VACUUM, then run VACUUM", "matriarch runbook wraparound"},
 		},
 		{
-			"slot-retains-wal", Risk, "slot-retains-wal", "drops only the slots of long-unreachable standbys",
+			"slot-retains-wal", Risk, "slot-retains-wal", "keeps no WAL for an absent standby on a nearly full disk",
 			NextStep{"start the standby or the program that needs the slot", "matriarch runbook slot-retains-wal"},
 		},
 		{

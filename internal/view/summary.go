@@ -94,6 +94,11 @@ func newSummary(st Status, c Cluster) Summary {
 		s.Headline = "The disk is full on " + name + ". " + s.Headline
 		p.Step = NextStep{Advice: "free disk space on " + name}
 		p.Runbook, p.Help = "disk-full", "matriarch runbook disk-full"
+		if slices.ContainsFunc(c.Problems, func(other Problem) bool {
+			return other.Group == p.Group && (other.Code == "archive-failing" || other.Code == "repository-unusable")
+		}) {
+			p.Step.Advice = "repair the archive, so that the WAL that waits for it can be removed, or " + p.Step.Advice
+		}
 	}
 	s.Sign, s.Key = cmp.Or(s.Sign, p.Grade.Sign()), cmp.Or(s.Key, s.Headline)
 	s.Grade = p.Grade

@@ -3,6 +3,7 @@ package datadir
 import (
 	"errors"
 	"os"
+	"path/filepath"
 	"syscall"
 	"time"
 
@@ -35,6 +36,9 @@ func (d *Dir) examineDisks(writes bool) (out []fsm.Disk) {
 		tablespaces, _ := os.ReadDir(d.Host.DataPath("pg_tblspc")) // The check of the data directory finds the cause.
 		for _, link := range tablespaces {
 			path := d.Host.DataPath("pg_tblspc", link.Name())
+			if location, err := os.Readlink(path); err == nil && filepath.IsAbs(location) {
+				path = location // The operator knows the tablespace by this path.
+			}
 			if device := blockdev.Find(path); !seen[device] {
 				seen[device] = true
 				examine(path, device)

@@ -31,7 +31,7 @@ func TestEveryFileSystemIsCheckedOnce(t *testing.T) {
 		require.Empty(t, disk.Errno)
 		paths = append(paths, disk.Path)
 	}
-	require.Equal(t, []string{p.Host.DataPath("pg_tblspc", "20001"), p.Host.DataDir}, paths)
+	require.Equal(t, []string{other, p.Host.DataDir}, paths)
 	dir, err := os.Stat(other)
 	require.NoError(t, err)
 	require.True(t, dir.ModTime().After(long), "the check has not written to the tablespace's file system")

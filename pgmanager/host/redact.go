@@ -13,7 +13,8 @@ const (
 	hiddenValue = "(hidden)" // stands in for a value in a report
 	omitted     = "..."      // stands in for a value in a message of PostgreSQL
 
-	visibleName = `(?:parameter "[\w.]*"|(?:file|directory|library|link|location|address|to) "[^"=]*[/.][^"=]*")`
+	visibleName = `(?:parameter "[\w.]*"|(?:open|read) (?:file|directory) "\w*"|` +
+		`(?:file|directory|library|link|location|address|to) "[^"=]*[/.][^"=]*")`
 )
 
 var (

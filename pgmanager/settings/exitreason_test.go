@@ -56,6 +56,10 @@ func TestExitReason(t *testing.T) {
 			"requested timeline 5 is not a child", true,
 		},
 		{
+			"a relative path", begin + `x FATAL:  could not open directory "pg_notify": No such file or directory`,
+			`could not open directory "pg_notify": No such file or directory`, true,
+		},
+		{
 			"a path", begin + `x FATAL:  could not load library "/a": /a: bad`,
 			`could not load library "/a": /a: bad`, true,
 		},

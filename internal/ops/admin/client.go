@@ -232,7 +232,8 @@ func (c *Client) explainNoAnswer(errs []error) error {
 	for _, err := range errs {
 		if errors.Is(err, errNoLeader) {
 			return message.Errorf("%w:\nDETAIL: a leader needs a majority of the voters; tried %s;"+
-				"\nHINT: start Matriarch on each host where it is stopped, or see 'matriarch runbook lost-majority'",
+				"\nHINT: start Matriarch on each host where it is stopped, list changed addresses under peers, or see "+
+				"'matriarch runbook lost-majority'",
 				err, strings.Join(tried, ", "))
 		}
 	}
