@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// While no server accepts a client, the proxy tries again after firstRetryDelay. The delay doubles up to
+	// After all servers have refused a client, the proxy tries again after firstRetryDelay. The delay doubles up to
 	// maxRetryDelay. A change of the targets ends the delay early.
 	firstRetryDelay, maxRetryDelay = 50 * time.Millisecond, 500 * time.Millisecond
 
@@ -58,16 +58,16 @@ func (v *clientConn) attach(try func(s *assignment, waitDeadline time.Time) erro
 			}
 			continue
 		}
-		if len(tried) == 0 && v.l.refusesClients() { // The client may have another node to try.
-			return nil, fmt.Errorf("%w: this node cannot reach %s", errNoServer, v.l.Kind.describe())
-		}
 		if !waiting {
 			waiting = true
 			v.l.count.waiting.Add(1)
 			defer v.l.count.waiting.Add(-1)
 		}
-		retry := time.After(pause)
-		pause = min(2*pause, maxRetryDelay)
+		var retry <-chan time.Time
+		if len(tried) > 0 {
+			retry = time.After(pause)
+			pause = min(2*pause, maxRetryDelay)
+		}
 		switch timedOut, err := v.waitForRetry(changed, retry, waitTimer.C); {
 		case err != nil:
 			return nil, err

@@ -92,17 +92,6 @@ func (l *listener) run(ctx context.Context) error {
 	}
 }
 
-// refusesClients reports whether the agent has made the port refuse new connections.
-func (l *listener) refusesClients() bool {
-	listens := 1
-	if raw, err := l.tcp.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { // Only a closed port fails, whose clients end anyway.
-			listens, _ = syscall.GetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_ACCEPTCONN)
-		})
-	}
-	return listens == 0
-}
-
 // serve handles one client connection and then closes it. overLimit means that the connection exceeds MaxConns.
 func (l *listener) serve(ctx context.Context, conn *net.TCPConn, overLimit bool) {
 	v := &clientConn{

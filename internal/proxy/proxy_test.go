@@ -234,18 +234,6 @@ func TestWaitingClientsGetThrough(t *testing.T) {
 	require.Empty(t, s.Refused, "stats")
 }
 
-func TestWaitingClientIsReleasedWhenThePortRefuses(t *testing.T) {
-	p := start(t, newSource(), Listener{Kind: Primary})
-	c := dial(t, p, 0)
-	c.send(startupPacket())
-	eventually(t, "the client waits", func() bool { return p.Stats()[0].Waiting == 1 })
-	raw, err := p.listeners[0].tcp.SyscallConn()
-	require.NoError(t, err)
-	require.NoError(t, raw.Control(func(fd uintptr) { err = unix.Shutdown(int(fd), unix.SHUT_RD) }))
-	require.NoError(t, err)
-	require.Equal(t, "57P03", c.readOutcome())
-}
-
 func TestWaitLimit(t *testing.T) {
 	// The long limit leaves time for a connection attempt, even on a slow machine.
 	const limit, longLimit = 50 * time.Millisecond, 2 * time.Second
