@@ -13,7 +13,8 @@ const (
 	hiddenValue = "(hidden)" // stands in for a value in a report
 	omitted     = "..."      // stands in for a value in a message of PostgreSQL
 
-	visibleName = `(?:parameter "[\w.]*"|(?:open|read) (?:file|directory) "\w*"|` +
+	visibleName = `(?:parameter "[\w.]*"|` +
+		`(?:directory "(?:pg_\w+|base|global)|file "(?:backup_label|tablespace_map|PG_VERSION))"|` +
 		`(?:file|directory|library|link|location|address|to) "[^"=]*[/.][^"=]*")`
 )
 

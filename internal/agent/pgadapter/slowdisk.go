@@ -18,8 +18,8 @@ const (
 	// excusing it.
 	receiverHangsAfter = 3 * time.Second
 	// A walreceiver without a sign of work is asked to exit after terminateReceiverAfter, and PostgreSQL starts
-	// another. After killReceiverAfter it is killed, which restarts the standby.
-	terminateReceiverAfter, killReceiverAfter = 5 * time.Second, 7 * time.Second
+	// another. If it still hangs receiverExitTimeout later, it is killed, which restarts the standby.
+	terminateReceiverAfter, receiverExitTimeout = 5 * time.Second, 2 * time.Second
 )
 
 // slowDiskDetector notices that a standby's walreceiver waits long for a disk that still works. The primary sees only
@@ -29,8 +29,9 @@ type slowDiskDetector struct {
 	wait   flushWait // the zero value unless the walreceiver was waiting at the last observation
 	slowAt time.Time
 
-	last     receiverSigns
-	workedAt time.Time
+	last         receiverSigns
+	workedAt     time.Time
+	terminatedAt time.Time // when the walreceiver was first asked to exit; zero if it has worked since
 }
 
 // receiverSigns changes while a walreceiver works.
@@ -46,9 +47,19 @@ func (d *slowDiskDetector) measureHang(now time.Time, signs receiverSigns, isRea
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if signs != d.last || isReady() {
-		d.last, d.workedAt = signs, now
+		d.last, d.workedAt, d.terminatedAt = signs, now, time.Time{}
 	}
 	return now.Sub(d.workedAt)
+}
+
+// recordTermination notes that the hung walreceiver is asked to exit. It returns the time since the first such request.
+func (d *slowDiskDetector) recordTermination(now time.Time) time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.terminatedAt.IsZero() {
+		d.terminatedAt = now
+	}
+	return now.Sub(d.terminatedAt)
 }
 
 // flushWait describes a standby when its walreceiver was first seen to wait for the disk.
@@ -93,12 +104,12 @@ func (ob *Observer) observeReceiver(g fsm.Group, o pgmanager.Observation, out *a
 		return receiver.IsRunnable || h.IsWaitingForEvents(receiver.PID)
 	})
 	out.IsReceiverHung = hang >= receiverHangsAfter
-	if hang < terminateReceiverAfter || signs.wakeups == 0 || g.Maintenance != nil { // Some kernels count no wakeups.
+	isHopeless := hang >= terminateReceiverAfter && !receiver.IsWaitingForDisk
+	if !isHopeless || signs.wakeups == 0 || g.Maintenance != nil { // Some kernels count no wakeups.
 		return
 	}
-	// A walreceiver may also wait for a lock whose holder waits for the disk. No signal helps then.
-	if !ob.pg.Monitor.ReadActivity().IsWaitingForDisk {
-		err := h.Postmaster.EndHungWALReceiver(receiver.PID, hang >= killReceiverAfter)
-		ob.log.Warn("ending the walreceiver, because it hangs", "pid", receiver.PID, "error", err)
-	}
+	// The walreceiver may wait for a lock whose holder waits for the disk. A restart would not help then.
+	kills := ob.slowDisk.recordTermination(now) >= receiverExitTimeout && !ob.pg.Monitor.ReadActivity().IsWaitingForDisk
+	err := h.Postmaster.EndHungWALReceiver(receiver.PID, kills)
+	ob.log.Warn("ending the walreceiver, because it hangs", "pid", receiver.PID, "kill", kills, "error", err)
 }

@@ -52,3 +52,12 @@ func TestReceiverHangsOnlyWithoutWork(t *testing.T) {
 		require.Equal(t, c.isHung, d.measureHang(now.Add(time.Second), c.signs, isReady) == time.Second, name)
 	}
 }
+
+func TestEachHangOfAReceiverGetsItsOwnTimeToExit(t *testing.T) {
+	var d slowDiskDetector
+	now := time.Now()
+	require.Zero(t, d.recordTermination(now))
+	require.Equal(t, time.Second, d.recordTermination(now.Add(time.Second)))
+	d.measureHang(now, receiverSigns{pid: 2}, nil)
+	require.Zero(t, d.recordTermination(now.Add(time.Hour)))
+}
