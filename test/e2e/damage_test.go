@@ -59,7 +59,7 @@ func TestDamagedFiles(t *testing.T) {
 		s.Start()
 		c.Eventually("the status names reinit", func() error {
 			r := p.CLI("status")
-			if !strings.Contains(r.Out, "matriarch reinit "+s.Name) || !strings.Contains(r.Out, "is damaged") {
+			if !strings.Contains(r.Out, "matriarch reinit "+s.Name) || !strings.Contains(r.Out, "permission denied") {
 				return fmt.Errorf("%s%s", r.Out, r.Err)
 			}
 			return nil
