@@ -228,7 +228,8 @@ func mountWALDisk(t *testing.T, c *cluster.Cluster, n *cluster.Node) walDisk {
 func (d walDisk) fill(leave int) {
 	d.t.Helper()
 	d.sh(fmt.Sprintf(`free=$(df --output=avail -B1M %[1]s | tail -1)
-		fallocate -l $((free - %[2]d))M %[1]s/filling || true
+		touch %[1]s/filling
+		fallocate -o $(stat -c %%s %[1]s/filling) -l $((free - %[2]d))M %[1]s/filling || true
 		[ %[2]d -gt 0 ] || dd if=/dev/zero of=%[1]s/rest bs=4k 2>/dev/null || true`, d.mountPoint, leave))
 }
 
@@ -294,7 +295,15 @@ func TestUnhealthyDisk(t *testing.T) {
 			lastEvent(t, c, fsm.EventHealthy)
 		})
 	}
-	runFault("nearly full", "disk_full", "the disk of "+d.mountPoint+" is full", func() { d.fill(24) }, func() {
+	runFault("nearly full", "disk_full", "the disk of "+d.mountPoint+" is full", func() {
+		c.Eventually("the node gives up its role", func() error {
+			d.fill(24) // The node makes room by removing old WAL, and the other program takes that room too.
+			if c.GroupState(0).Lease.Holder == faulty.ID() {
+				return errNotYet
+			}
+			return nil
+		})
+	}, func() {
 		if op := c.GroupState(0).LastOp; op == nil || !op.FromUnhealthy || !op.Succeeded() {
 			t.Errorf("no clean switchover: %+v", op)
 		}
