@@ -122,20 +122,25 @@ func hasLabel(all []Backup, label string) bool {
 	return slices.ContainsFunc(all, func(b Backup) bool { return b.Label == label })
 }
 
-// maxBackups is how many backups of each repository the state lists. The repository may have more.
+// maxBackups is how many of the newest backups of each repository the state lists. The repository may have more.
 const maxBackups = 100
 
-// newestBackups returns at most the newest maxBackups backups of each repository, in their given order.
-func newestBackups(all []Backup) (newest []Backup) {
-	count := map[int]int{}
-	for _, b := range slices.Backward(all) {
-		count[b.Repo]++
-		if count[b.Repo] <= maxBackups {
-			newest = append(newest, b)
+// limitCatalog returns the newest maxBackups backups of each repository, and its oldest maxOldFull full backups, in
+// their given order. The oldest backups determine how far back a restore can go.
+func limitCatalog(all []Backup, maxOldFull int) (listed []Backup) {
+	remaining, full := map[int]int{}, map[int]int{}
+	for _, b := range all {
+		remaining[b.Repo]++
+	}
+	for _, b := range all {
+		if remaining[b.Repo] <= maxBackups || b.Full && full[b.Repo] < maxOldFull {
+			listed = append(listed, b)
+		}
+		if remaining[b.Repo]--; b.Full {
+			full[b.Repo]++
 		}
 	}
-	slices.Reverse(newest)
-	return newest
+	return listed
 }
 
 // recordInventory returns the group updated with the result of a repository check. It adds a history event for each new
@@ -170,6 +175,10 @@ func recordInventory(e transition, g Group, inv Inventory) Group {
 			record(Event{Kind: EventBackupDamaged, Subject: b.Label})
 		}
 	}
-	next.Backups.Catalog = newestBackups(next.Backups.Catalog)
+	maxOldFull := 0
+	if e.Cluster.ActiveProtocol >= backupWindowProtocol {
+		maxOldFull = maxBackups
+	}
+	next.Backups.Catalog = limitCatalog(next.Backups.Catalog, maxOldFull)
 	return next
 }

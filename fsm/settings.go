@@ -119,9 +119,12 @@ type Backups struct {
 	Name       string        `json:"name,omitempty"`
 	At         string        `json:"at,omitempty"`     // At is the time of the daily backup, as 15:04 in UTC, or Never.
 	FullEvery  time.Duration `json:"full,omitempty"`   // FullEvery is the interval between full backups.
-	Keep       int           `json:"keep,omitempty"`   // Keep is the number of full backups that are retained.
+	Keep       int           `json:"keep,omitempty"`   // Keep is the least number of full backups to retain.
 	PointEvery time.Duration `json:"points,omitempty"` // Zero turns scheduled restore points off.
 	TestEvery  time.Duration `json:"test,omitempty"`   // Zero turns scheduled restore tests off.
+
+	// CustomWindow is the setting backup_window: 0 for its default, and negative for off. Read it with Window.
+	CustomWindow time.Duration `json:"window,omitempty" since:"4"`
 
 	// SkipFirstTest turns off the restore test that follows the first backup in each repository.
 	SkipFirstTest bool `json:"skip_first_test,omitempty"`
@@ -269,8 +272,12 @@ func ClusterSettings(s *Settings) SettingTable {
 			"take a full backup when the newest is this old; the backups in between contain only changes",
 		},
 		{
+			"backup_window", "7d", windowValue(&s.Backups),
+			"how far back the cluster can be restored; older backups expire, together with their archived WAL",
+		},
+		{
 			"backup_keep", "2", intValue(&s.Backups.Keep, 1, 1000),
-			"number of full backups to retain; older backups expire, together with their archived WAL",
+			"number of full backups to retain even if backup_window needs fewer",
 		},
 		{
 			"archive_jobs", "8", defaultAsZero(&s.CustomArchiveJobs, defaultArchiveJobs, archiveJobsValue),

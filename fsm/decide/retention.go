@@ -2,6 +2,7 @@ package decide
 
 import (
 	"slices"
+	"time"
 
 	"matriarch/fsm"
 )
@@ -11,13 +12,14 @@ type Expiry struct {
 	// Labels names the backups to remove, oldest first. The backups that depend on them are removed, too.
 	Labels []string
 	// OldestKept is the label of the full backup before which everything expires. It is empty while the repository
-	// has too few usable full backups.
+	// has too few usable full backups, or none that is old enough.
 	OldestKept string
 }
 
-// PlanExpiry returns the backups to remove from one repository of a group, so that keepFull full backups remain
-// (decision 64). Only usable full backups are counted, so an unusable backup never displaces a usable backup.
-func PlanExpiry(g fsm.Group, repo, keepFull int) (plan Expiry) {
+// PlanExpiry returns the backups to remove from one repository of a group (decision 64). At least keepFull full backups
+// remain, and one that had ended by windowStart, unless that is the zero time. Only usable full backups are counted, so
+// an unusable backup never displaces a usable backup.
+func PlanExpiry(g fsm.Group, repo, keepFull int, windowStart time.Time) (plan Expiry) {
 	if !g.Backups.Repository(repo).IsUsable() || IsExpirySuspended(g, repo) {
 		return plan
 	}
@@ -29,9 +31,10 @@ func PlanExpiry(g fsm.Group, repo, keepFull int) (plan Expiry) {
 		}
 	}
 	oldestKept := 0
-	if len(usableFull) >= keepFull {
-		oldestKept = usableFull[len(usableFull)-keepFull]
-		plan.OldestKept = all[oldestKept].Label
+	for n, i := range usableFull {
+		if len(usableFull)-n >= keepFull && (windowStart.IsZero() || !all[i].Ended.After(windowStart)) {
+			oldestKept, plan.OldestKept = i, all[i].Label
+		}
 	}
 	for i, b := range all {
 		if i < oldestKept && b.Full || i >= oldestKept && isRedundantChecksumFailure(g, all, i, keepFull) {

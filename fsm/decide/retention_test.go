@@ -3,6 +3,7 @@ package decide
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"matriarch/fsm"
 )
@@ -57,7 +58,7 @@ func TestPlanExpiry(t *testing.T) {
 		{2, "F1 gap F2 F3", "F1"},
 	} {
 		g := groupWith(tc.backups)
-		if got := strings.Join(PlanExpiry(g, 1, tc.keep).Labels, " "); got != tc.want {
+		if got := strings.Join(PlanExpiry(g, 1, tc.keep, time.Time{}).Labels, " "); got != tc.want {
 			t.Errorf("keep %d of %q: %q expire, want %q", tc.keep, tc.backups, got, tc.want)
 		}
 	}
@@ -66,11 +67,12 @@ func TestPlanExpiry(t *testing.T) {
 func TestExpiryIsPerRepository(t *testing.T) {
 	g := groupWith("F1 F2 F3")
 	g.Backups.Catalog[0].Repo = 2
-	if first, second := PlanExpiry(g, 1, 1), PlanExpiry(g, 2, 1); len(first.Labels) != 1 || len(second.Labels) != 0 {
+	first, second := PlanExpiry(g, 1, 1, time.Time{}), PlanExpiry(g, 2, 1, time.Time{})
+	if len(first.Labels) != 1 || len(second.Labels) != 0 {
 		t.Errorf("%q expire in repo1 and %q in repo2, want only F2", first.Labels, second.Labels)
 	}
 	g.Backups.Repositories[0].MissingHistory = 2
-	if plan := PlanExpiry(g, 1, 1); len(plan.Labels) > 0 {
+	if plan := PlanExpiry(g, 1, 1, time.Time{}); len(plan.Labels) > 0 {
 		t.Errorf("%q expire in a repository without timeline history", plan.Labels)
 	}
 }
@@ -127,7 +129,7 @@ func TestRestoresSuspendExpiry(t *testing.T) {
 	} {
 		g := groupWith("F1 F2 F3")
 		change(&g)
-		if plan := PlanExpiry(g, 1, 1); len(plan.Labels) > 0 {
+		if plan := PlanExpiry(g, 1, 1, time.Time{}); len(plan.Labels) > 0 {
 			t.Errorf("%q expire in spite of %s", plan.Labels, name)
 		}
 	}

@@ -62,3 +62,15 @@ func GapIn(backups fsm.GroupBackups, gap fsm.WALGap) string {
 	}
 	return Gap(gap)
 }
+
+// Retention says which backups do not expire.
+func Retention(b fsm.Backups) string {
+	full := fmt.Sprintf("the newest %d full backups (backup_keep)", b.Keep)
+	if b.Keep == 1 {
+		full = "the newest full backup (backup_keep)"
+	}
+	if b.Window() == 0 {
+		return full
+	}
+	return fmt.Sprintf("the backups for the last %s (backup_window), and %s", fsm.FormatDuration(b.Window()), full)
+}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
@@ -216,8 +217,8 @@ func describeFateOfStanzas(s *fsm.State, next fsm.Backups) string {
 	for _, g := range s.GroupIDs() {
 		switch name, isOwn := stanzas[g]; {
 		case name == after.RepositoryName(g) || isOwn && name == "" && next.Name != "":
-			effects = append(effects, fmt.Sprintf("Stanza %s gets a new backup, and then all but its newest %d full "+
-				"backups expire (backup_keep).", after.RepositoryName(g), next.Keep))
+			effects = append(effects, fmt.Sprintf("Stanza %s gets a new backup, and then its older backups expire, "+
+				"except for %s.", after.RepositoryName(g), wording.Retention(next)))
 		case name != "":
 			effects = append(effects, fmt.Sprintf("Stanza %s receives no more WAL, unless backup_name names it.", name))
 		}

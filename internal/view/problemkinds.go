@@ -340,6 +340,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{Command: "matriarch backup create" + group.Flag() + " --full"},
 		},
 		{
+			"backup-window-short", Note, "no-backup", "expires no backup that the window needs",
+			NextStep{"see what can be restored", "matriarch backup list"},
+		},
+		{
 			"restore-test-failed", Note, "no-backup", "does not change the backups",
 			NextStep{Command: "matriarch backup verify" + group.Flag()},
 		},

@@ -128,6 +128,7 @@ func findProblems(st Status, c Cluster) []Problem {
 	f.checkZones()
 	f.checkCitus()
 	f.checkRestorePoints()
+	f.checkWindow()
 	f.checkOwnPgBackRest()
 	f.checkUpgrade()
 	f.checkCitusVersions()

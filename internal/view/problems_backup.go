@@ -54,7 +54,8 @@ func (f *problemFinder) checkOwnPgBackRest() {
 		names = append(names, cmp.Or(stanzas[g], fmt.Sprint("STANZA", g)))
 	}
 	p := f.addForCluster("own-backups-fail", "your own pgBackRest jobs cannot take backups under Matriarch")
-	p.Step.Command = "matriarch config set backup=pgbackrest backup_name=" + strings.Join(names, ",") + " backup_keep=N"
+	p.Step.Command = "matriarch config set backup=pgbackrest backup_name=" + strings.Join(names, ",") +
+		" backup_window=DAYSd"
 }
 
 func (f *problemFinder) checkBackups(g fsm.Group) {
@@ -107,6 +108,15 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 		if slices.Contains(g.Backups.Repository(b.Repo).Damaged, b.Label) {
 			f.addForGroup("backup-damaged", g.ID, "files of backup %s are damaged", b.Label)
 		}
+	}
+}
+
+// checkWindow adds a problem if the restorable range is shorter than backup_window.
+func (f *problemFinder) checkWindow() {
+	s := f.st.State
+	if from, isShort := s.FindShortWindow(f.st.At); isShort {
+		f.addForCluster("backup-window-short", "a restore can go back only %s, although backup_window is %s",
+			Span(f.st.At.Sub(from)), fsm.FormatDuration(s.Cluster.Settings.Backups.Window()))
 	}
 }
 

@@ -486,6 +486,17 @@ var problemCases = []struct {
 		})),
 	},
 	{
+		"backup-window-short", "a restore can go back only 60 min, although backup_window is 7d", 0,
+		statusWith(backedUp(time.Hour), lastRestorePoint(time.Minute), func(st *view.Status) {
+			for id := range st.State.Groups {
+				viewtest.ChangeGroup(st, id, func(g *fsm.Group) {
+					g.Backups.Catalog = []fsm.Backup{{Ended: ago(2 * time.Hour)}}
+					g.Backups.Repositories = []fsm.Repository{{Since: ago(200 * time.Hour)}}
+				})
+			}
+		}),
+	},
+	{
 		"checksum-errors", "group 1: the last backup failed: why", time.Minute,
 		statusWith(backedUp(time.Hour), editGroup1(func(g *fsm.Group) {
 			g.Backups.Last = &fsm.BackupResult{

@@ -166,7 +166,7 @@ func (r *backupRun) changeRepository() {
 }
 
 func (r *backupRun) expireBackups() {
-	r.cli("config", "set", "--yes", fmt.Sprint("backup_keep=", 1+r.rand.IntN(2)))
+	r.cli("config", "set", "--yes", "backup_window=off", fmt.Sprint("backup_keep=", 1+r.rand.IntN(2)))
 	createBackup(r.c, r.c.WaitPrimary(0), "--full")
 }
 

@@ -123,7 +123,7 @@ func TestChecksumErrors(t *testing.T) {
 	full.Only(t)
 	c, p := threeWithBackup(t)
 	standby := others(c.Nodes, p)[0]
-	mustRun(t, p, "config", "set", "backup_keep=1", "replica_sources=member")
+	mustRun(t, p, "config", "set", "backup_window=off", "backup_keep=1", "replica_sources=member")
 	good := c.GroupState(0).Backups.Catalog[0].Label
 	file := damagePage(t, p)
 
@@ -169,7 +169,7 @@ func TestChecksumErrorsWithScript(t *testing.T) {
 	p := c.Bootstrap("n1")
 	c.WaitHealthy()
 	newHookedBackupScript(c)
-	mustRun(t, p, "config", "set", "backup_keep=1")
+	mustRun(t, p, "config", "set", "backup_window=off", "backup_keep=1")
 	mustRun(t, p, "backup", "create")
 	file := damagePage(t, p)
 	wantOutput(t, p.CLI("backup", "create"), false, "wrong checksums")
@@ -191,7 +191,7 @@ func addSecondRepository(c *cluster.Cluster, p *cluster.Node, name string) {
 	if err := os.WriteFile(path, []byte(conf), 0o644); err != nil { //nolint:gosec // pgBackRest has to read it.
 		t.Fatal(err)
 	}
-	mustRun(t, p, "config", "set", "backup=pgbackrest", "backup_keep=1", "--yes")
+	mustRun(t, p, "config", "set", "backup=pgbackrest", "backup_window=off", "backup_keep=1", "--yes")
 	waitRestoreTestsPassed(c, 2)
 }
 

@@ -76,7 +76,7 @@ func TestStanzaAndFastHealthChecks(t *testing.T) {
 	var command []string
 	l.Eventually("status reports the backups", func() error {
 		r := first.CLI("status")
-		command = strings.Fields(regexp.MustCompile(`config set backup=.* backup_keep=`).FindString(r.Out) + "2")
+		command = strings.Fields(regexp.MustCompile(`config set backup=.* backup_window=`).FindString(r.Out) + "7d")
 		if len(command) == 1 {
 			return errors.New(r.Out)
 		}

@@ -144,8 +144,8 @@ func (p *pageData) fillBackups() {
 	}
 	all.addFact("Tool", "%s", set.Tool)
 	when := either(set.At == fsm.Never, "on request only", "daily at "+set.At+" UTC")
-	all.addFact("Backups", "%s; a full one every %s; full backups retained: %d", when,
-		fsm.FormatDuration(set.FullEvery), set.Keep)
+	all.addFact("Backups", "%s; a full one every %s", when, fsm.FormatDuration(set.FullEvery))
+	all.addFact("Retained", "%s", wording.Retention(set))
 	if point, ok := state.PointBefore(p.st.At); ok {
 		all.addFact("Last restore point", "%s", p.formatWithAge(point.At))
 	}

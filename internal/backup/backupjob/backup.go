@@ -192,7 +192,7 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 					wording.Defect(defect)))
 			continue
 		}
-		plan := decide.PlanExpiry(g, b.Repo, s.Cluster.Settings.Backups.Keep)
+		plan := decide.PlanExpiry(g, b.Repo, s.Cluster.Settings.Backups.Keep, s.WindowStart(time.Now()))
 		if len(plan.Labels) == 0 {
 			continue
 		}
