@@ -1,6 +1,6 @@
 #!/bin/bash
 # Stores WAL and base backups with Barman (https://pgbarman.org) on a separate host. All backups are full backups. The
-# database hosts need barman-cli and jq. Tested with Barman 3.4 on Debian 12 and backup_method = postgres.
+# database hosts need barman-cli and jq. It needs Barman 3.4 or later.
 #
 # On the Barman host, configure each group as a server with the name that Matriarch gives the group, and with:
 #   archiver = on
@@ -16,17 +16,24 @@ readonly missing=44 differs=45 checksums=46
 
 die() { echo "$*" >&2; exit 1; }
 
-remote() { ssh -o BatchMode=yes "barman@$host" "$@"; }
+remote() { ssh -n -o BatchMode=yes "barman@$host" "$@"; }
+
+# Runs a Barman command that connects to the primary. Without a timeout, a lost host in conninfo would block it.
+on_primary() { remote LC_ALL=C PGCONNECT_TIMEOUT=5 "PGOPTIONS=$(printf %q "${PGOPTIONS:-}")" barman "$@"; }
 
 # Prints Barman's description of each complete backup, one JSON object per line.
 describe_backups() {
   remote "ids=\$(barman list-backups --minimal $name) || exit;" \
     "for id in \$ids; do barman -f json show-backup $name \$id && echo || exit; done" |
-    jq -c '.[] | select(.status == "DONE" or .status == "WAITING_FOR_WALS")' | sort
+    jq -c '.[] | objects | select(.status == "DONE" or .status == "WAITING_FOR_WALS")' | sort
 }
 
-# Prints one of the group's Barman settings, quoted for the remote shell.
-setting() { remote barman -f json show-servers "$name" | jq -er ".[].$1 | @sh"; }
+# Prints Barman's settings with the given names, quoted for the remote shell. Barman would also ask the primary for its
+# status. The invalid timeout makes that fail at once, so that the repository works without any database host.
+setting() {
+  remote PGCONNECT_TIMEOUT=none barman -f json show-servers "$name" |
+    jq -er --arg name "$name" '[.[$name][$ARGS.positional[]] | strings] | select(length > 0) | @sh' --args "$@"
+}
 
 # Barman cannot distinguish an unmounted disk from an empty one, so prepare creates a marker file.
 prepare() {
@@ -36,7 +43,9 @@ prepare() {
 }
 
 check_repository() {
-  remote "test -e $(setting backup_directory)/matriarch" ||
+  local dir
+  dir=$(setting backup_directory) || die "could not read Barman's settings for $name"
+  remote "test -e $dir/matriarch" ||
     die "could not find the marker file in Barman's directory for $name: check that the directory is mounted"
 }
 
@@ -63,15 +72,17 @@ get() { # NAME PATH
 }
 
 create() { # full|incremental
-  remote barman switch-wal --force --archive "$name" >&2 # Barman needs one archived WAL file before the first backup.
+  on_primary switch-wal --force --archive "$name" >&2 # Barman needs one archived WAL file before the first backup.
   output=$(mktemp)
   trap 'rm -f "$output"' EXIT
   # Only backup_method = postgres verifies checksums: Barman then repeats the messages of pg_basebackup.
-  if ! remote LC_ALL=C barman backup --wait --immediate-checkpoint "$name" 2>&1 | tee "$output" >&2; then
+  if ! on_primary backup --wait --immediate-checkpoint "$name" 2>&1 | tee "$output" >&2; then
     grep -q 'checksum error occurred' "$output" || exit 1
     grep -m 5 'WARNING: .*checksum' "$output" >&2 || true # Matriarch shows the last lines, so list the files last.
     exit $checksums
   fi
+  # With backup_method = rsync, a backup has no manifest for verify yet. Otherwise this fails, and changes nothing.
+  remote barman generate-manifest "$name" latest >/dev/null 2>&1 || true
 }
 
 # Barman's own retention_policy must be unset: it would count backups that cannot be restored.
@@ -85,29 +96,39 @@ list() {
   describe_backups | jq -c '.base_backup_information as $b | {label: .backup_id, full: true,
     began: ($b.begin_time | sub(" "; "T")), ended: ($b.end_time | sub(" "; "T")),
     start: $b.begin_lsn, stop: $b.end_lsn, timeline: $b.timeline,
-    size: $b.disk_usage_bytes, stored: $b.disk_usage_bytes}'
+    size: ($b.cluster_size_bytes // $b.disk_usage_bytes), stored: ($b.backup_size_bytes // $b.disk_usage_bytes)}'
 }
 
 # Lists the files, because Barman's catalog omits segments that have just arrived and still includes deleted ones.
 # Segments move from the first directory to the second, so the directories are read in that order.
 segments() {
+  local dirs
   check_repository
-  remote "find $(setting incoming_wals_directory) $(setting wals_directory) -ignore_readdir_race -type f" |
+  dirs=$(setting incoming_wals_directory wals_directory)
+  remote "find $dirs -ignore_readdir_race -type f" |
     sed -n 's/.*\/\([0-9A-F]\{24\}\)$/\1/p'
 }
 
 verify() {
-  local id message wals
+  local id ids message wals unchecked=''
+  local damage='checksum mismatch|in the manifest|could not parse backup manifest'
   check_repository
   # Barman stores no checksums of WAL files, but its catalog has their sizes.
   wals=$(setting wals_directory)
   remote "cat $wals/xlog.db && find $wals -type f -printf '%f %s\n'" |
     awk 'NF > 2 { size[$1] = $2 }
       NF == 2 && $1 in size && size[$1] != $2 { print $1 " has " $2 " bytes instead of " size[$1] }'
-  while read -r id; do
-    message=$(remote barman verify-backup "$name" "$id" 2>&1) ||
-      echo "backup $id: $(grep ERROR <<<"$message" | tr '\n' ' ')"
-  done < <(describe_backups | jq -r .backup_id)
+  ids=$(describe_backups | jq -r .backup_id)
+  for id in $ids; do
+    message=$(remote LC_ALL=C barman verify-backup "$name" "$id" 2>&1) && continue
+    if grep -Eq "$damage" <<<"$message"; then
+      echo "backup $id: $(grep -E -m 5 "$damage" <<<"$message" | tr '\n' ' ')"
+    else
+      unchecked+=" $id"
+      echo "$message" >&2
+    fi
+  done
+  [ -z "$unchecked" ] || die "could not check these backups:$unchecked"
 }
 
 create_empty_dir() { # DIR

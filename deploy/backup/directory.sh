@@ -112,10 +112,14 @@ segments() {
 }
 
 verify() {
-  local dir tar
+  local dir tar file message
   check_repository
   # Test one file at a time, because gzip exits at the first truncated file.
-  find "$backups" "$wal" -name '.?*' -prune -o -name '*.gz' -print0 | { xargs -0r -n 1 gzip -t 2>&1 || true; }
+  find "$backups" "$wal" -name '.?*' -prune -o -name '*.gz' -print0 | while read -rd '' file; do
+    message=$(gzip -t "$file" 2>&1) && continue
+    cat "$file" >/dev/null || die "could not read $file" # That says nothing about its content.
+    echo "$message"
+  done
   for dir in "$backups"/[0-9]*; do
     [ -e "$dir" ] || continue
     for tar in base $(grep -o '"Path": "pg_tblspc/[0-9]*' "$dir/backup_manifest" | grep -o '[0-9]*$' | sort -u); do

@@ -1,6 +1,5 @@
 #!/bin/bash
 # Stores WAL and base backups with WAL-G (https://github.com/wal-g/wal-g). Requires jq.
-# Tested with WAL-G 3.0.9 and file system storage.
 #
 # Put WAL-G's settings in /etc/wal-g/env, with a separate location for each group. For example:
 #   WALG_S3_PREFIX=s3://bucket/$MATRIARCH_NAME
@@ -92,26 +91,40 @@ list() {
     done
 }
 
+# Prints the names of the stored files. Each follows the type, the size and four fields of the time. In a bucket with
+# versioning, more fields follow, and a name can occur several times.
+list_files() { wal-g st ls "$@" | awk '$1 == "obj" { print $7 }' | sort -u; }
+
 segments() {
   check_repository
-  wal-g st ls wal_005/ | sed -n '/partial/d; s/.*[^0-9A-F]\([0-9A-F]\{24\}\)\(\.[a-z0-9]*\)\{0,1\} *$/\1/p'
+  list_files wal_005/ | sed -n '/partial/d; s/^\([0-9A-F]\{24\}\)\(\.[a-z0-9]*\)\{0,1\}$/\1/p'
 }
+
+can_read() { wal-g st cat "$@" >/dev/null 2>&1 </dev/null; }
 
 # WAL-G has no command that checks file contents, so this decompresses every stored file and every part that a backup
 # lists.
 verify() {
-  local name parts files file
+  local name names files file needed=() damaged=() has_decoded=false
   check_repository
-  files=$(wal-g st ls -r | awk '$1 == "obj" && $NF ~ /\.(lz4|lzma|zst|br)$/ { print $NF }')
-  while read -r name; do
+  files=$(list_files -r)
+  names=$(list | jq -r .label)
+  for name in $names; do
     file=basebackups_005/$name/files_metadata.json
-    parts=$(wal-g st cat "$file" | jq -r --arg in "${file%/*}/tar_partitions/" '.TarFileSets // {} | $in + keys[]') ||
-      echo "$file cannot be read"
-    files+=$'\n'$parts
-  done < <(list | jq -r .label)
+    needed+=("$file")
+    grep -qxF "$file" <<<"$files" || continue
+    file=$(wal-g st cat "$file" | jq -r --arg in "${file%/*}/tar_partitions/" '.TarFileSets // {} | $in + keys[]')
+    needed+=("$file")
+  done
+  printf '%s\n' "${needed[@]}" | sort -u | comm -23 - <(echo "$files") | sed -n 's/..*/& is missing/p'
   while read -r file; do
-    wal-g st cat --decrypt --decompress "$file" >/dev/null 2>&1 </dev/null || echo "$file cannot be read"
-  done < <(sort -u <<<"$files" | grep .)
+    can_read --decrypt --decompress "$file" && has_decoded=true && continue
+    can_read "$file" || die "could not read $file" # That is a failure of the store, and says nothing about the file.
+    can_read --decrypt --decompress "$file" || damaged+=("$file")
+  done < <(grep -E '\.(lz4|lzma|zst|br)$' <<<"$files")
+  [ ${#damaged[@]} != 0 ] || return 0
+  $has_decoded || die "could not decode any file: check the key"
+  printf '%s is damaged\n' "${damaged[@]}"
 }
 
 create_empty_dir() { # DIR
