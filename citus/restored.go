@@ -113,3 +113,13 @@ func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, role
 	}
 	return l, roles, nil
 }
+
+// FinishTransactions commits or rolls back the distributed transactions that a running copy's server has coordinated,
+// and that were prepared at the restore target. Unlike the other functions in this file, it needs Citus to be loaded.
+func FinishTransactions(ctx context.Context, c *pgx.Conn) error {
+	_, err := c.Exec(ctx, `DO $$ BEGIN
+		IF to_regclass('pg_catalog.pg_dist_transaction') IS NULL THEN RETURN; END IF;
+		PERFORM recover_prepared_transactions();
+	END $$`)
+	return metadata.Wrap(err, "could not finish the distributed transactions")
+}

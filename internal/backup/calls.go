@@ -19,3 +19,10 @@ var CreateRestorePoint = rpc.Declare(rpc.Call[string, fsm.RestorePoint]{
 	Name: "backup_point", Timeout: 20 * time.Second, WrapError: rpc.NameNode,
 	Purpose: "create a restore point", Allowed: rpc.OperatorLevel, IsChange: true,
 })
+
+// ArchiveCurrentWAL is the RPC that makes a primary archive all WAL that it has written so far. The answer is the end
+// of the archive.
+var ArchiveCurrentWAL = rpc.Declare(rpc.Call[rpc.None, fsm.LSN]{
+	Name: "backup_archive_wal", Timeout: 5 * time.Minute, WrapError: rpc.NameNode,
+	Purpose: "archive the current WAL", Allowed: rpc.OperatorLevel,
+})

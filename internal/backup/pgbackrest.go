@@ -25,6 +25,10 @@ type pgBackRest struct {
 	Server
 	run  Runner
 	repo int // repo is the selected repository, or 0.
+	// isReader means that the tool does not act for this host's own server.
+	isReader bool
+	// needsAllRepos makes every call fail while one repository cannot be read.
+	needsAllRepos bool
 }
 
 func (p pgBackRest) Select(repo int) Tool { return p.withRepo(repo) }
@@ -127,7 +131,11 @@ func (p pgBackRest) isStoredEverywhere(ctx context.Context, name, path string) (
 func (p pgBackRest) Get(ctx context.Context, name, path string) error {
 	_, code, err := p.call(ctx, nil, p.withServerOptions("--no-archive-async", "archive-get", name, path)...)
 	if code == codeMissing {
-		err = ErrMissing
+		err = nil
+		if p.needsAllRepos { // pgBackRest only warns about a repository that it cannot read, unless all fail.
+			_, err = p.readStanzaInfo(ctx)
+		}
+		err = cmp.Or(err, ErrMissing)
 	}
 	return wrapError("fetch "+name, err)
 }
@@ -171,6 +179,9 @@ func (p pgBackRest) Restore(ctx context.Context, label string, dirs RestoreDirs)
 		"--type=default", "--target-timeline=current", "--reset-recovery-option",
 		"--reset-db-include", "--reset-db-exclude", "--reset-tablespace-map-all",
 	}
+	if p.isReader { // A reader must not take the lock that a restore of this host's own server needs.
+		args = append(args, "--lock-path="+p.DataDir)
+	}
 	for oid, dir := range dirs.Tablespaces {
 		args = append(args, "--tablespace-map="+oid+"="+dir)
 	}
@@ -211,9 +222,9 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 	if progress != nil {
 		level, progress = "detail", convertProgressLines(progress)
 	}
-	var env []string
+	env := []string{p.sessionOptions()}
 	if p.Password != "" && slices.Contains(args, "backup") { // No other command logs in.
-		env = []string{"PGPASSWORD=" + p.Password}
+		env = append(env, "PGPASSWORD="+p.Password)
 	}
 	out, code, err = runProgram(ctx, p.run,
 		append([]string{
@@ -313,6 +324,8 @@ func (p pgBackRest) Expire(ctx context.Context, labels []string, oldestKept stri
 var (
 	badFile   = regexp.MustCompile(`^((?:file missing|invalid) .+)`)
 	badBackup = regexp.MustCompile(`backup: (\S+), status: ([^,]+),`)
+	// readError matches a file that pgBackRest could not check, unless the error's code means invalid content.
+	readError = regexp.MustCompile(`^invalid result .*?: \[(\d+)\]`)
 	noInfo    = regexp.MustCompile(`No usable .+`)
 	// segmentFile matches a completely written WAL segment in the repository.
 	segmentFile = regexp.MustCompile(`(?m)/([0-9A-F]{24})-[0-9a-f]{40}(?:\.\w+)?$`)
@@ -338,13 +351,17 @@ const maxNamedFiles = 20
 // exits with 0 even if it finds damage.
 func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 	const doing = "verify the repository"
+	const codeFormat, codeCipher = "29", "95"
 	var files []string
+	var unread error
 	report, _, err := p.call(ctx, func(line string) {
-		if m := badFile.FindStringSubmatch(line); m != nil {
+		if m := readError.FindStringSubmatch(line); m != nil && m[1] != codeFormat && m[1] != codeCipher {
+			unread = fmt.Errorf("a file could not be read (see 'pgbackrest --stanza=%s verify')", p.Name)
+		} else if m := badFile.FindStringSubmatch(line); m != nil {
 			files = append(files, m[1])
 		}
 	}, "--output=text", "--job-retry=1", "verify") // by default a damaged file is read again after 15 s
-	if err != nil {
+	if err := cmp.Or(err, unread); err != nil {
 		return nil, wrapError(doing, err)
 	}
 	problems := noInfo.FindAllString(string(report), -1)
@@ -374,6 +391,9 @@ func (p pgBackRest) Segments(ctx context.Context) (names []string, err error) {
 	}
 	for _, repo := range i.readableRepos() {
 		list, _, err := p.withRepo(repo).call(ctx, nil, "--recurse", "repo-ls", i.archivePath(repo))
+		if err == nil && string(list) == ".\n" {
+			err = fmt.Errorf("the object store describes the directory %s as a file", i.archivePath(repo))
+		}
 		if err != nil {
 			return nil, wrapError(doing, err)
 		}

@@ -72,11 +72,18 @@ func (p pgBackRest) runInfo(ctx context.Context, options ...string) (i stanzaInf
 	return all[0], nil
 }
 
-// readStanzaInfo runs "pgbackrest info" and parses its output. It fails unless at least one repository has the stanza.
+// readStanzaInfo runs "pgbackrest info" and parses its output. It fails unless at least one repository has the stanza,
+// or with needsAllRepos all of them.
 func (p pgBackRest) readStanzaInfo(ctx context.Context) (stanzaInfo, error) {
 	i, err := p.runInfo(ctx)
 	if err == nil && len(i.readableRepos()) == 0 {
 		err = i.repositories()[0].Err
+	}
+	for _, r := range i.repositories() {
+		if err == nil && r.Err != nil && p.needsAllRepos {
+			err = message.Errorf("repo%d cannot be read, and may have commits that the others do not have: %w;"+
+				"\nHINT: repair it; if it is lost, remove it from pgBackRest's configuration on this host", r.ID, r.Err)
+		}
 	}
 	return i, err
 }

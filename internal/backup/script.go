@@ -180,7 +180,7 @@ func (s script) env() []string {
 	return []string{
 		"MATRIARCH_NAME=" + s.Name, "MATRIARCH_DATA_DIR=" + s.DataDir, "MATRIARCH_SOCKET_DIR=" + s.SocketDir,
 		"MATRIARCH_PORT=" + strconv.Itoa(s.Port),
-		"MATRIARCH_USER=" + s.User,
+		"MATRIARCH_USER=" + s.User, s.sessionOptions(),
 	}
 }
 

@@ -4,13 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/util/message"
+	"matriarch/pgmanager/pgformat"
 )
 
 var (
@@ -33,6 +36,17 @@ type Server struct {
 	User      string // the database role, which logs in on the Unix socket by peer authentication
 	// Password is set only for an adopted server that has not been restarted, and so has no peer authentication.
 	Password string
+	Major    int // the server's major version, or 0
+}
+
+// sessionOptions returns the variable that keeps the server's parameters from ending a backup's session. Any role may
+// set these parameters.
+func (s Server) sessionOptions() string {
+	settings := pgformat.Session(s.Major, nil)
+	maps.DeleteFunc(settings, func(name, _ string) bool {
+		return !strings.HasSuffix(name, "_timeout") && !strings.HasPrefix(name, "default_transaction_")
+	})
+	return "PGOPTIONS=" + pgformat.Options(settings)
 }
 
 // Backup is one base backup in the repository.
@@ -160,14 +174,18 @@ type Reader interface {
 // PostgreSQL system identifier if the tool is pgBackRest, and 0 otherwise. pgBackRest reads that identifier from
 // pg_control to locate the archive. Before calling Get, the caller must therefore put a pg_control file with that
 // identifier into s.DataDir. NewReader refuses pgBackRest's backups of another major version than the given one.
+//
+// Unless the caller knows where the archive ends, every repository must be readable. The archive could otherwise seem
+// to end too early.
 func NewReader(
-	ctx context.Context, kind string, s Server, major int, run Runner,
+	ctx context.Context, kind string, s Server, major int, knowsArchiveEnd bool, run Runner,
 ) (r Reader, systemID uint64, err error) {
-	r, err = New(kind, s, run)
-	if err != nil || kind != fsm.PgBackRest {
+	if kind != fsm.PgBackRest {
+		r, err = New(kind, s, run)
 		return r, 0, err
 	}
-	i, err := pgBackRest{Server: s, run: run}.readStanzaInfo(ctx)
+	tool := pgBackRest{Server: s, run: run, isReader: true, needsAllRepos: !knowsArchiveEnd}
+	i, err := tool.readStanzaInfo(ctx)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -181,5 +199,5 @@ func NewReader(
 		return nil, 0, message.Errorf("the backups are of PostgreSQL %s, but the programs have version %d:"+
 			"\nHINT: install PostgreSQL %[1]s, and set postgresql.bin_dir to its programs", version, major)
 	}
-	return r, systemID, nil
+	return checkedTool{Tool: tool}, systemID, nil
 }

@@ -40,6 +40,7 @@ var contract = []struct {
 	{"damage is found", testVerify},
 	{"a backup is restored and opened", testRestore},
 	{"old backups expire", testExpire},
+	{"the server's timeouts do not apply", testServerTimeouts},
 	{"a damaged page", testDamagedPage},
 }
 
@@ -364,6 +365,10 @@ func testVerify(s *site) {
 			s.must(errors.Join(os.WriteFile(path, b, 0o600), s.chownToPostgres(path)))
 		}
 	}
+	s.must(os.Chmod(files[0], 0))
+	problems, err := s.Verify(s.ctx())
+	require.Error(s.t, err, "a file that cannot be read is neither damaged nor intact: %q", problems)
+	s.must(os.Chmod(files[0], 0o600))
 }
 
 func testRestore(s *site) {
@@ -469,7 +474,8 @@ func testExpire(s *site) {
 	s.must(err)
 	for at := before[0].Start; at < all[3].Stop; at += segmentSize {
 		if name := pgformat.SegmentName(1, at, segmentSize); !slices.Contains(names, name) {
-			s.t.Errorf("%s has expired", name)
+			s.t.Errorf("%s is not among %q; fetching it gives the error %v", name, names,
+				s.Get(s.ctx(), name, s.makeFile("got", "")))
 		}
 	}
 
@@ -614,9 +620,20 @@ func TestReaderRefusesAnotherMajorVersion(t *testing.T) {
 	const info = fixedOutput(`[{"name": "shop", "repo": [{"key": 1}], "db": [
 		{"id": 1, "repo-key": 1, "system-id": 5, "version": "15"},
 		{"id": 2, "repo-key": 1, "system-id": 7, "version": "17"}]}]`)
-	_, _, err := NewReader(t.Context(), fsm.PgBackRest, Server{Name: "shop"}, 15, info)
+	_, _, err := NewReader(t.Context(), fsm.PgBackRest, Server{Name: "shop"}, 15, false, info)
 	require.ErrorContains(t, err, "the backups are of PostgreSQL 17, but the programs have version 15")
-	_, systemID, err := NewReader(t.Context(), fsm.PgBackRest, Server{Name: "shop"}, 17, info)
+	_, systemID, err := NewReader(t.Context(), fsm.PgBackRest, Server{Name: "shop"}, 17, false, info)
 	require.NoError(t, err)
 	require.EqualValues(t, 7, systemID)
+}
+
+func TestReaderNeedsAllRepositories(t *testing.T) {
+	const info = fixedOutput(`[{"name": "shop", "repo": [{"key": 1, "status": {"code": 99}}, {"key": 2}], "db": [
+		{"id": 1, "repo-key": 2, "system-id": 7, "version": "17"}]}]`)
+	_, _, err := NewReader(t.Context(), fsm.PgBackRest, Server{Name: "shop"}, 17, false, info)
+	require.ErrorContains(t, err, "repo1 cannot be read")
+	_, _, err = NewReader(t.Context(), fsm.PgBackRest, Server{Name: "shop"}, 17, true, info)
+	require.NoError(t, err)
+	_, err = pgBackRest{run: info, needsAllRepos: true}.Segments(t.Context())
+	require.ErrorContains(t, err, "repo1 cannot be read", "the repository has failed during the restore")
 }

@@ -5,10 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"os"
 	"os/exec"
 	"os/user"
@@ -43,6 +39,14 @@ func testDamagedPage(s *site) {
 	}
 }
 
+func testServerTimeouts(s *site) {
+	s.sql("ALTER SYSTEM SET statement_timeout = 1", "ALTER SYSTEM SET idle_session_timeout = 20",
+		"ALTER SYSTEM SET default_transaction_read_only = on")
+	s.Must("pg_ctl", "-D", s.Data(), "reload")
+	s.must(s.Create(s.ctx(), true, nil))
+	s.must(os.Truncate(filepath.Join(s.Data(), "postgresql.auto.conf"), 0))
+}
+
 // kind describes a backup tool under test. Its function env sets up a repository in a directory, and returns the
 // environment variables that point the tool to that repository.
 type kind struct {
@@ -55,7 +59,7 @@ type kind struct {
 	skips  map[string]string // maps the name of each skipped contract case to the reason
 }
 
-const notFiles = "the test cannot reach the files of an object store"
+const noChecksums = "wal-g.sh verifies no checksums"
 
 var kinds = []kind{
 	{
@@ -68,33 +72,25 @@ var kinds = []kind{
 		name: "pgBackRest over TLS", tool: "pgbackrest", needs: []string{"pgbackrest", "openssl"},
 		env: setUpRepositoryHost,
 	},
-	{
-		name: "pgBackRest on S3", tool: "pgbackrest", needs: []string{"pgbackrest", "weed"}, long: true,
-		env: setUpObjectStore,
-		skips: map[string]string{
-			"a push is killed":                 notFiles,
-			"a repository that cannot be used": notFiles,
-			"disk is full":                     notFiles,
-			"damage is found":                  notFiles,
-		},
-	},
+	pgBackRestOnS3("pgBackRest on S3", false),
+	pgBackRestOnS3("pgBackRest on S3 with versioning", true),
+	walGOnS3("wal-g.sh on S3", false),
+	walGOnS3("wal-g.sh on S3 with versioning", true),
 	{
 		name: "directory.sh", script: "directory.sh",
 		env: func(_ *site, repository string) []string { return []string{"BACKUP_DIR=" + repository} },
 	},
 	{
 		name: "barman.sh", script: "barman.sh", long: true,
-		needs: []string{"barman", "barman-wal-archive", "jq", "rsync"},
+		needs: []string{"barman", "barman-wal-archive", "jq", "rsync", "ssh", sshd},
 		env:   setUpBarman,
 	},
 	{
 		name: "wal-g.sh", script: "wal-g.sh", needs: []string{"wal-g", "jq"}, long: true,
 		env: func(s *site, repository string) []string {
-			write(s.t, repository+".env",
-				"WALG_FILE_PREFIX="+repository+"\nWALG_DELTA_MAX_STEPS=3\nWALG_PG_WAL_SIZE=1\n")
-			return []string{"WALG_ENV=" + repository + ".env"}
+			return s.walG(repository, "WALG_FILE_PREFIX="+repository)
 		},
-		skips: map[string]string{"a damaged page": "wal-g.sh verifies no checksums"},
+		skips: map[string]string{"a damaged page": noChecksums},
 	},
 }
 
@@ -124,34 +120,14 @@ func setUpRepositoryHost(s *site, repository string) []string {
 		"repo1-host-ca-file="+cert, "repo1-host-cert-file="+cert, "repo1-host-key-file="+key)
 }
 
-// setUpObjectStore runs SeaweedFS as an S3 server behind a TLS proxy.
-func setUpObjectStore(s *site, repository string) []string {
-	port := s.freePort()
-	write(s.t, repository+".json", `{"identities":[{"name":"anonymous","actions":["Admin"]},`+
-		`{"name":"a","credentials":[{"accessKey":"a","secretKey":"b"}],"actions":["Admin"]}]}`)
-	s.startDaemon(s.IP+":"+port, "weed", "server", "-dir="+repository, "-ip="+s.IP, "-ip.bind="+s.IP,
-		"-master.volumeSizeLimitMB=64", "-master.telemetry=false", "-volume.max=30",
-		"-s3", "-s3.port="+port, "-s3.port.grpc="+s.freePort(), "-s3.config="+repository+".json")
-	front := httptest.NewTLSServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
-		r.SetURL(&url.URL{Scheme: "http", Host: s.IP + ":" + port})
-		r.Out.Host = r.In.Host // The request's signature covers the host.
-	}})
-	s.t.Cleanup(front.Close)
-	s.Eventually("has a bucket", func(ctx context.Context) bool {
-		req, err := http.NewRequestWithContext(ctx, http.MethodPut, front.URL+"/backups", nil)
-		s.must(err)
-		res, err := front.Client().Do(req)
-		return err == nil && res.Body.Close() == nil && res.StatusCode == http.StatusOK
-	})
-	// pgBackRest 2.45 cannot match a certificate to an IP address.
-	return s.pgBackRest(repository, "repo1-type=s3", "repo1-path=/shop", "repo1-s3-bucket=backups",
-		"repo1-s3-endpoint="+front.Listener.Addr().String(),
-		"repo1-s3-region=us-east-1", "repo1-s3-uri-style=path", "repo1-s3-key=a", "repo1-s3-key-secret=b",
-		"repo1-storage-verify-tls=n")
+func (s *site) walG(repository string, options ...string) []string {
+	write(s.t, repository+".env", strings.Join(append(options, "WALG_DELTA_MAX_STEPS=3", "WALG_PG_WAL_SIZE=1"), "\n"))
+	return []string{"WALG_ENV=" + repository + ".env"}
 }
 
-// setUpBarman sets up Barman on the local host. A fake ssh runs each command locally, so the test needs no accounts or
-// keys.
+const sshd = "/usr/sbin/sshd"
+
+// setUpBarman sets up Barman on the local host, behind an SSH server that runs as PostgreSQL's account.
 func setUpBarman(s *site, repository string) []string {
 	// From PostgreSQL 17 on, Barman 3.4 waits for the segment that begins at the backup's end.
 	s.Append("postgresql.conf", "archive_timeout = 3")
@@ -174,15 +150,20 @@ conninfo = host=%s port=%d user=postgres dbname=postgres
 backup_method = postgres
 archiver = on
 `, account.Username, repository, home, s.Dir, s.Port))
-	const fakeSSH = "#!/bin/sh\n" +
-		"while case $1 in -o | -l) shift ;; -*) ;; *) false ;; esac; do shift; done\n" +
-		"shift\nexec sh -c \"$*\"\n"
-	write(s.t, home+"/ssh", fakeSSH)
+	keygen := []string{"ssh-keygen", "-qt", "ed25519", "-N", "", "-f", home + "/key"}
+	_, _, err = runProgram(s.ctx(), s.manager.Host, keygen, nil, nil)
+	s.must(err)
+	port, path := s.freePort(), "PATH="+home+":"+s.Bin+":"+os.Getenv("PATH")
+	write(s.t, home+"/sshd_config", strings.Join([]string{
+		"ListenAddress 127.0.0.1:" + port, "HostKey " + home + "/key", "AuthorizedKeysFile " + home + "/key.pub",
+		"StrictModes no", "PidFile none", "SetEnv HOME=" + home + " " + path,
+	}, "\n"))
+	s.startDaemon("127.0.0.1:"+port, sshd, "-D", "-e", "-f", home+"/sshd_config")
+	write(s.t, home+"/ssh", fmt.Sprintf("#!/bin/sh\nexec /usr/bin/ssh -F none -p %s -l %s -i %s/key -o LogLevel=error "+
+		"-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o KexAlgorithms=curve25519-sha256 \"$@\"\n",
+		port, account.Username, home))
 	s.must(os.Chmod(home+"/ssh", 0o755)) //nolint:gosec // The script has to be executable.
-	return []string{
-		"HOME=" + home, "PATH=" + home + ":" + s.Bin + ":" + os.Getenv("PATH"), "BARMAN_HOST=localhost",
-		"BARMAN_CLIENT=localhost",
-	}
+	return []string{"HOME=" + home, path, "BARMAN_HOST=127.0.0.1", "BARMAN_CLIENT=127.0.0.1"}
 }
 
 func (s *site) freePort() string {

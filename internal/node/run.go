@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/api/httpport"
+	"matriarch/internal/backup/pastcopy"
 	"matriarch/internal/config"
 	"matriarch/internal/diagnose/logs"
 	"matriarch/internal/diagnose/preflight"
@@ -71,6 +72,9 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err := site.EnterIncarnation(cfg); err != nil {
 		return err
 	}
+	pastcopy.RemoveAbandoned(cfg, func(err error) {
+		log.Warn("could not delete an abandoned restored copy", "error", err)
+	})
 	if err := process.Confine(cfg, file, log); err != nil {
 		return err
 	}

@@ -110,8 +110,16 @@ func (d *Dir) PlanLayout(src Footprint) (Layout, error) {
 // server. It refuses a location inside the data directory.
 func (d *Dir) PlanTablespaceDir(l Layout, oid, location string) (string, error) {
 	dir := cmp.Or(l.OldLocations[oid], ConfiguredLocation(location))
-	dir = ManagedDirFor(cmp.Or(l.TablespaceMap[dir], dir), oid, l.Stamp)
+	dir = ManagedDirFor(cmp.Or(l.MappedLocation(dir), dir), oid, l.Stamp)
 	return dir, d.checkOutside(l.Location, oid, dir)
+}
+
+// AnyLocation is the key in a tablespace map that stands for all locations.
+const AnyLocation = "*"
+
+// MappedLocation returns the location that the tablespace map has for another one, or "".
+func (l Layout) MappedLocation(location string) string {
+	return cmp.Or(l.TablespaceMap[location], l.TablespaceMap[AnyLocation])
 }
 
 // Dirs returns the layout's new directories: first the data directory, then those for the WAL and the tablespaces.

@@ -15,6 +15,9 @@ import (
 
 // Config describes the PostgreSQL server of one node. All paths are absolute.
 type Config struct {
+	// QuotesPrograms puts the output of a failed third-party program into the error. Only a local command may set it.
+	QuotesPrograms bool
+
 	BinDir              string            // empty means the distribution's usual directories
 	DataDir             string            // PGDATA
 	RunDir              string            // holds files that outlive PGDATA; must be writable only by root

@@ -250,7 +250,9 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 			err = nil
 		}
 		lines.endLine()
-		if output := lines.String(); err != nil && output != "" && h.outputLogRate.Allow(output) {
+		if output := lines.String(); err != nil && output != "" && h.QuotesPrograms {
+			err = fmt.Errorf("%w: %s", err, output)
+		} else if err != nil && output != "" && h.outputLogRate.Allow(output) {
 			h.Log.Info("output of a failed program", "program", name, "error", err, "output", output)
 		}
 		// The count drops before the result is sent. Otherwise, the next program could be refused at the limit.
@@ -273,7 +275,7 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 		}
 	}
 	err := cmp.Or(context.Cause(ctx), r.err)
-	if _, hasExited := errors.AsType[*exec.ExitError](err); hasExited && lines.String() != "" {
+	if _, hasExited := errors.AsType[*exec.ExitError](err); hasExited && lines.String() != "" && !h.QuotesPrograms {
 		return nil, fmt.Errorf("%s: %w (%s)", name, err, outputIsLogged)
 	}
 	if err != nil {

@@ -29,7 +29,7 @@ func (i *Initializer) runPostInit(ctx context.Context, dir, script string, serve
 		return err
 	}
 	args := slices.Concat([]string{"-D", dir}, serverArgs, host.SettingArgs(map[string]string{
-		"hba_file": hba, "listen_addresses": "", "port": strconv.Itoa(copyPort),
+		"hba_file": hba, "listen_addresses": "", "port": strconv.Itoa(CopyPort),
 		"unix_socket_directories": h.SocketDir, "unix_socket_permissions": "0700",
 		"logging_collector": "off", "log_min_messages": "fatal", "log_min_error_statement": "panic",
 		"citus.node_conninfo": "sslmode=prefer", // Otherwise CREATE EXTENSION citus generates a certificate.
@@ -64,7 +64,7 @@ func (i *Initializer) runPostInit(ctx context.Context, dir, script string, serve
 // runScriptWhenReady waits for the server in dir, and runs the script. As in Patroni, the script's argument is a
 // superuser's connection string.
 func (i *Initializer) runScriptWhenReady(ctx context.Context, dir, script string) error {
-	h, port := i.Host, strconv.Itoa(copyPort)
+	h, port := i.Host, strconv.Itoa(CopyPort)
 	err := poll.Until(ctx, poll.Interval, func() (bool, error) {
 		content, _ := h.ReadSmallFile(filepath.Join(dir, "postmaster.pid")) // The file appears during the start.
 		pidFile, _ := pgformat.ParsePidFile(content)

@@ -248,19 +248,25 @@ func (s *Staging) findResourceManagerLibraries(dir string) []string {
 	})
 }
 
-// recoveryArgs returns the postgres arguments for recovering the unpacked backup in dir. The server listens on no
-// network address, and connects to no other server. The argument action is the recovery_target_action.
-func (s *Staging) recoveryArgs(dir string, p RestoreSpec, plan recoveryPlan, source walSource, action string) []string {
-	settings := map[string]string{
+// isolatedSettings returns the settings of a server on a restored copy in dir. The server reads no configuration file,
+// listens on no network address, and connects to no other server.
+func (s *Staging) isolatedSettings(dir string) map[string]string {
+	return map[string]string{
 		"config_file": os.DevNull, "hba_file": filepath.Join(dir, recoveryHBA), "ident_file": os.DevNull,
-		"listen_addresses": "", "port": strconv.Itoa(copyPort),
+		"listen_addresses": "", "port": strconv.Itoa(CopyPort),
 		"unix_socket_directories": s.Host.SocketDir, "unix_socket_permissions": "0700",
 		"huge_pages": "off", "hot_standby": "off", "autovacuum": "off", "max_logical_replication_workers": "0",
 		"wal_level": "logical", "wal_log_hints": "on", "restart_after_crash": "off",
 		"log_min_messages": "fatal", "log_line_prefix": "", // The operator sees the output if the server fails.
-		"recovery_target_timeline": strconv.Itoa(int(p.Timeline)), "recovery_target_action": action,
-		"restore_command": s.Host.WALClient + " " + string(source) + " %f %p",
 	}
+}
+
+// recoveryArgs returns the postgres arguments for recovering the unpacked backup in dir. The argument action is the
+// recovery_target_action.
+func (s *Staging) recoveryArgs(dir string, p RestoreSpec, plan recoveryPlan, source walSource, action string) []string {
+	settings := s.isolatedSettings(dir)
+	settings["recovery_target_timeline"], settings["recovery_target_action"] = strconv.Itoa(int(p.Timeline)), action
+	settings["restore_command"] = s.Host.WALClient + " " + string(source) + " %f %p"
 	// The archive may have grown since the scan, so even a recovery to its end needs a target.
 	if p.RestorePoint != "" {
 		settings["recovery_target_name"] = p.RestorePoint

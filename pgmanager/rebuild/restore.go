@@ -163,7 +163,7 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 		err = r.checkDroppedObjects(ctx, p, plan.WALScan)
 	}
 	if err == nil {
-		err = r.visitDatabases(ctx, p.FixDatabase)
+		err = r.VisitDatabases(ctx, p.FixDatabase)
 	}
 	if err == nil {
 		_, err = r.Host.RunTool(ctx, "pg_ctl", "-D", dir, "-m", "fast", "-t", "3600", "stop")
@@ -345,13 +345,13 @@ func (r *Restorer) dropCopy() error {
 	return r.Data.RemoveIncompleteDirs(true)
 }
 
-// copyPort is the port of the server that recovers a restored copy. It only determines the name of the Unix socket,
+// CopyPort is the port of the server that recovers a restored copy. It only determines the name of the Unix socket,
 // because that server listens on no network address.
-const copyPort = 1
+const CopyPort = 1
 
-// visitDatabases connects to each database of the running restored copy that allows connections. It calls f with each
+// VisitDatabases connects to each database of the running restored copy that allows connections. It calls f with each
 // connection, unless f is nil.
-func (r *Restorer) visitDatabases(ctx context.Context, f func(context.Context, *pgx.Conn) error) error {
+func (r *Restorer) VisitDatabases(ctx context.Context, f func(context.Context, *pgx.Conn) error) error {
 	var databases []string
 	err := r.withCopyConn(ctx, host.MaintenanceDB, func(ctx context.Context, c *pgx.Conn) error {
 		return c.QueryRow(ctx, `SELECT array_agg(datname::text) FROM pg_database
@@ -369,7 +369,7 @@ func (r *Restorer) visitDatabases(ctx context.Context, f func(context.Context, *
 }
 
 func (r *Restorer) withCopyConn(ctx context.Context, database string, f func(context.Context, *pgx.Conn) error) error {
-	c, err := r.Sessions.ConnectTo(ctx, host.Upstream{Host: r.Host.SocketDir, Port: copyPort},
+	c, err := r.Sessions.ConnectTo(ctx, host.Upstream{Host: r.Host.SocketDir, Port: CopyPort},
 		func(cfg *pgx.ConnConfig) {
 			cfg.Database, cfg.ConnectTimeout = database, 0
 			cfg.RuntimeParams["session_replication_role"] = "replica" // triggers of extensions need their libraries
@@ -388,7 +388,7 @@ func (r *Restorer) admitAgent(ctx context.Context) error {
 	if err := r.withCopyConn(ctx, host.MaintenanceDB, nil); pgxutil.State(err) != invalidAuthorization {
 		return err
 	}
-	c, err := r.Sessions.ConnectTo(ctx, host.Upstream{Host: r.Host.SocketDir, Port: copyPort},
+	c, err := r.Sessions.ConnectTo(ctx, host.Upstream{Host: r.Host.SocketDir, Port: CopyPort},
 		func(cfg *pgx.ConnConfig) { cfg.User = r.Host.Account.Name })
 	defer pgxutil.Close(c)
 	if err == nil {

@@ -152,7 +152,7 @@ func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 	if err != nil {
 		return err
 	}
-	if place := datadir.ConfiguredLocation(location); u.isFromOtherCluster && u.layout.TablespaceMap[place] == "" &&
+	if place := datadir.ConfiguredLocation(location); u.isFromOtherCluster && u.layout.MappedLocation(place) == "" &&
 		u.isLocationUsed(place) {
 		return message.Errorf("cannot restore tablespace %s:"+
 			"\nDETAIL: %s contains the files of another server:"+

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -141,7 +142,7 @@ func TestBackups(t *testing.T) {
 	}
 }
 
-// restoreOneTable follows the manual's procedure for recovering one dropped table.
+// restoreOneTable finds a dropped table with 'backup open', whose command is then killed.
 func restoreOneTable(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	t.Helper()
 	p.Exec(cluster.Database, "BEGIN; CREATE TABLE orders AS SELECT 'kept' AS what; PREPARE TRANSACTION 'orders'",
@@ -157,34 +158,8 @@ func restoreOneTable(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 		"/var/lib/matriarch/pgdata", p.DataDir(), "/usr/lib/postgresql/15/bin", tools.Dir)
 	require.Contains(t, commits, file)
 
-	restoreCopy := func(dir string, target time.Time) (string, error) {
-		procedure := manual(t, "Bring back one table")
-		procedure.run(p)
-		c.Eventually("the WAL up to the DROP TABLE is archived", func() error {
-			if to := c.GroupState(0).Archived.To; to.Before(beforeDrop) {
-				return fmt.Errorf("the archive ends at %s", to)
-			}
-			return nil
-		})
-		return procedure.try(p,
-			"/var/tmp/past", dir+"/past",
-			"matriarch-67bcb861-0", c.State().RepositoryName(0),
-			"2026-03-01 11:42:00+00", target.UTC().Format("2006-01-02 15:04:05.999999+00"),
-			"/usr/lib/postgresql/15/bin", tools.Dir,
-			" app\n", " "+cluster.Database+"\n")
-	}
-	// The procedure must end, and not wait forever, if the archive does not reach the target.
-	dir := makeScratchDir(t)
-	out, err := restoreCopy(dir, beforeDrop.Add(time.Hour))
-	require.Error(t, err, out)
-	failure, _ := os.ReadFile(dir + "/past/log")
-	require.Contains(t, string(failure), "recovery ended before configured recovery target was reached", out)
-
-	dir = makeScratchDir(t)
-	out, err = restoreCopy(dir, beforeDrop)
-	dump, _ := os.ReadFile(dir + "/past/orders.sql")
-	if err != nil || !strings.Contains(string(dump), "kept") {
-		log, _ := os.ReadFile(dir + "/past/log")
-		t.Errorf("the manual's procedure for one table failed: %v\n%s\n%s\n%s", err, out, log, dump)
-	}
+	past := openPast(t, p, beforeDrop)
+	require.Equal(t, "kept\n", past.query("SELECT what FROM orders"))
+	require.Contains(t, p.CLI("backup", "open", "--to", "latest").Err, "another copy is open")
+	past.end(syscall.SIGKILL)
 }

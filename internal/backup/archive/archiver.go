@@ -337,10 +337,12 @@ func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, st
 		return err
 	}
 	if _, canFetch, _ := a.cfg.Store(s); canFetch { // Such a store accepts the same file twice.
+		isComplete := g.Backups.HasInventory() &&
+			!slices.ContainsFunc(g.Backups.Repositories, func(r fsm.Repository) bool { return !r.IsUsable() })
 		for _, tl := range ownTimelines(g) {
 			name := pgformat.HistoryName(tl)
 			path, written := a.cfg.WAL.FilePath(name)
-			if written.IsZero() {
+			if written.IsZero() || tl < g.Archived.Timeline && isComplete { // An earlier primary has uploaded it.
 				continue
 			}
 			if err := store.Push(ctx, name, path); err != nil && !errors.Is(err, backup.ErrDiffers) {

@@ -164,8 +164,21 @@ func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.Re
 
 // waitUntilArchived waits until the WAL archive contains all WAL that the primary has written so far.
 func (jobs *Runner) waitUntilArchived(ctx context.Context) error {
+	return jobs.switchWALAndWait(ctx, jobs.reportStep)
+}
+
+// archiveCurrentWAL implements backup.ArchiveCurrentWAL. It leaves the progress of a running job alone.
+func (jobs *Runner) archiveCurrentWAL(ctx context.Context) (fsm.LSN, error) {
+	if why := jobs.Env.State().Nodes[jobs.Env.Self.NodeID].Report.ArchiveError(); why != "" {
+		return 0, errors.New(why)
+	}
+	err := jobs.switchWALAndWait(ctx, func(string) {})
+	return jobs.Env.GroupState().Archived.LSN, err
+}
+
+func (jobs *Runner) switchWALAndWait(ctx context.Context, reportStep func(string)) error {
 	const step = "waiting for the current WAL to be archived"
-	jobs.reportStep(step)
+	reportStep(step)
 	tl, end, err := jobs.pg.Server.SwitchWAL(ctx)
 	if err != nil {
 		return err
@@ -173,7 +186,7 @@ func (jobs *Runner) waitUntilArchived(ctx context.Context) error {
 	err = poll.Until(ctx, poll.Interval, func() (bool, error) {
 		now := jobs.Env.State()
 		if why := now.Nodes[jobs.Env.Self.NodeID].Report.ArchiveError(); why != "" {
-			jobs.reportStep(step + ": " + why)
+			reportStep(step + ": " + why)
 		}
 		return now.Groups[jobs.Env.Group()].Archived.Has(tl, end), nil
 	})

@@ -3,6 +3,7 @@ package backupjob
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -59,6 +60,9 @@ func (jobs *Runner) restoreAndVerify(ctx context.Context, t fsm.RestoreTest) err
 	const stepPrefix = "restore test: "
 	g := jobs.Env.GroupState()
 	if b, ok := g.BackupToTest(t.Repo); t.First && ok {
+		if b.Size == 0 {
+			return fmt.Errorf("the backup tool reports no size, so there may be %w", datadir.ErrNoRoom)
+		}
 		if err := jobs.pg.Restorer.CheckRoomForCopy(ctx, b.Size+b.Size/2+firstTestReserve); err != nil {
 			return err
 		}

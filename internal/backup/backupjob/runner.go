@@ -69,6 +69,7 @@ func (jobs *Runner) handleCalls(r *rpc.Router) {
 	}))
 	admin.CreateRepository.Handle(r, rpc.NoAnswer(jobs.prepareRepositories))
 	backup.VerifyBackups.Handle(r, rpc.NoRequest(jobs.verifyBackups))
+	backup.ArchiveCurrentWAL.Handle(r, rpc.NoRequest(jobs.archiveCurrentWAL))
 	backup.CreateRestorePoint.Handle(r, jobs.createRestorePoint)
 }
 

@@ -68,6 +68,7 @@ func (c *toolCache) requireTool(s *fsm.State) (backup.Tool, error) {
 func (c *toolCache) describeServer(name string) backup.Server {
 	h := c.pg.Host
 	server := backup.Server{Name: name, DataDir: h.DataDir, SocketDir: h.SocketDir, Port: h.Port, User: h.Superuser}
+	server.Major = h.Tools().Version.Major()
 	if !c.pg.Settings.UsesManagedIdent() {
 		server.Password = c.pg.Sessions.SuperuserPassword()
 	}

@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"matriarch/fsm"
 	"matriarch/internal/backup"
 	"matriarch/internal/backup/archive"
@@ -33,6 +35,8 @@ type Copier struct {
 	LockedRoles  []string // the roles that lose the backup's password, because the new cluster has another
 	Printf       func(format string, args ...any)
 	ShowProgress func(progress.Stats) // reports the progress of the step that Printf announced last
+	// AfterDetach, unless nil, runs in each database of the copy once that is detached from the original cluster.
+	AfterDetach func(context.Context, *pgx.Conn) error
 
 	scratch string
 	control []byte
@@ -57,7 +61,7 @@ func (c *Copier) CopyCoordinator(
 	for next := []fsm.GroupID{0}; len(next) > 0; {
 		var failed []error // Collect all groups' errors, because each attempt restores the coordinator.
 		for _, id := range next {
-			g, err := c.openGroup(ctx, id)
+			g, err := c.openGroup(ctx, id, false)
 			if err == nil {
 				err = g.chooseHistory(ctx, timelines[id], target)
 			}
@@ -81,7 +85,7 @@ func (c *Copier) CopyCoordinator(
 			return result, err
 		}
 		if before == "" || before != c.From.Point {
-			result, err = c.buildCopy(ctx, groups[0], target.Time)
+			result, err = c.buildCopy(ctx, groups[0], target.Time, 0)
 			if err != nil {
 				return result, err
 			}
@@ -128,20 +132,28 @@ func (c *Copier) CopyWorker(ctx context.Context, id fsm.GroupID) (result CopyRes
 	if c.PG.Restorer.HasCopy(c.copyID(id)) {
 		return result, nil
 	}
+	return c.CopyGroup(ctx, id, time.Time{}, 0)
+}
+
+// CopyGroup restores one group from the backup that c.From specifies. Recovery stops at the restore point in c.From, or
+// else at targetTime. If archiveEnd is not 0, the WAL up to there must be all WAL that was written by that time.
+func (c *Copier) CopyGroup(
+	ctx context.Context, id fsm.GroupID, targetTime time.Time, archiveEnd fsm.LSN,
+) (result CopyResult, err error) {
 	var remove func() error
 	c.scratch, c.control, remove, err = c.PG.Initializer.CreateScratchCluster(ctx)
 	if err != nil {
 		return result, err
 	}
 	defer func() { err = errors.Join(err, remove()) }()
-	g, err := c.openGroup(ctx, id)
+	g, err := c.openGroup(ctx, id, archiveEnd != 0)
 	if err == nil {
 		g.history, err = g.readHistory(ctx, c.From.Parts[id].Timeline)
 	}
 	if err != nil {
 		return result, err
 	}
-	return c.buildCopy(ctx, g, time.Time{})
+	return c.buildCopy(ctx, g, targetTime, archiveEnd)
 }
 
 func (c *Copier) copyID(id fsm.GroupID) string { return c.From.NameOf(id) + " " + c.From.Point }
@@ -150,10 +162,10 @@ const maxSegmentSize = 1 << 30
 
 // openGroup opens the backups and the WAL archive of one group. The backup tool gets a dummy data directory that
 // contains only a pg_control file with the group's system identifier.
-func (c *Copier) openGroup(ctx context.Context, id fsm.GroupID) (*groupArchive, error) {
+func (c *Copier) openGroup(ctx context.Context, id fsm.GroupID, knowsEnd bool) (*groupArchive, error) {
 	dir, as := filepath.Join(c.scratch, fmt.Sprint("group-", id)), c.PG.Host.Account
 	r, systemID, err := backup.NewReader(ctx, c.From.Tool,
-		backup.Server{Name: c.From.NameOf(id), DataDir: dir}, c.PG.Host.Tools().Version.Major(), c.PG.Host)
+		backup.Server{Name: c.From.NameOf(id), DataDir: dir}, c.PG.Host.Tools().Version.Major(), knowsEnd, c.PG.Host)
 	if err != nil {
 		return nil, err
 	}
@@ -173,11 +185,19 @@ func (c *Copier) openGroup(ctx context.Context, id fsm.GroupID) (*groupArchive, 
 	return &groupArchive{Reader: r, id: id, name: c.From.NameOf(id), fetch: fetch, points: map[string]fsm.Backup{}}, err
 }
 
-func (c *Copier) buildCopy(ctx context.Context, g *groupArchive, targetTime time.Time) (result CopyResult, err error) {
+func (c *Copier) buildCopy(
+	ctx context.Context, g *groupArchive, targetTime time.Time, archiveEnd fsm.LSN,
+) (result CopyResult, err error) {
 	part := c.From.Parts[g.id]
 	p := rebuild.RestoreSpec{
 		ID: c.copyID(g.id), IsFromOtherCluster: true, TargetTime: targetTime, RestorePoint: c.From.Point,
-		Timeline: part.Timeline, Size: part.Size, FixDatabase: result.detach,
+		Timeline: part.Timeline, Size: part.Size, ArchiveEnd: archiveEnd,
+	}
+	p.FixDatabase = func(ctx context.Context, db *pgx.Conn) error {
+		if err := result.detach(ctx, db); err != nil || c.AfterDetach == nil {
+			return err
+		}
+		return c.AfterDetach(ctx, db)
 	}
 	p.Tablespaces, err = g.Tablespaces(ctx, part.Backup)
 	if err != nil {
@@ -239,7 +259,7 @@ func (c *Copier) buildCopy(ctx context.Context, g *groupArchive, targetTime time
 // time that can be restored. It returns other errors unchanged.
 func (g *groupArchive) explainShortWAL(err error, p rebuild.RestoreSpec, target string) error {
 	short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err)
-	if !ok || short.EndLSN == 0 || short.InvalidAfter != 0 {
+	if !ok || short.EndLSN == 0 || short.InvalidAfter != 0 || g.segments == nil {
 		return err
 	}
 	if gap := g.checkNoGapFrom(uint64(short.EndLSN) / g.size); gap != nil ||

@@ -19,6 +19,8 @@ type CopyResult struct {
 	Databases []string       // the databases that Matriarch managed in the original cluster
 	Topology  citus.Topology // nil if no database has Citus
 	Notes     []string       // what was changed, for the operator
+	// UnchangedServers lists the foreign servers that may still connect to production.
+	UnchangedServers []string
 
 	group       fsm.GroupID
 	lockedRoles []string // see Copier.LockedRoles
@@ -90,6 +92,9 @@ func (x *CopyResult) detach(ctx context.Context, c *pgx.Conn) error {
 			return fmt.Errorf("could not detach subscriptions and foreign servers: %w", err)
 		}
 		x.addNote(step.what, names)
+		if step.sql == unchangedServersSQL {
+			x.UnchangedServers = append(x.UnchangedServers, names...)
+		}
 	}
 	if db != host.MaintenanceDB {
 		return nil

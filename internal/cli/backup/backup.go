@@ -16,7 +16,7 @@ import (
 
 func backupCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "backup", Usage: "create, list and verify base backups",
+		Name: "backup", Usage: "create, list, verify and open base backups",
 		Description: "To turn backups on, choose a backup tool: matriarch config set backup=pgbackrest\n" +
 			"Example:\n" +
 			"   matriarch backup create --full\n" +
@@ -42,6 +42,7 @@ func backupCommand(f *cmdutil.Factory) *cli.Command {
 					cmdutil.GroupFlag("with Citus, only group `G`"), cmdutil.GridFlag(backupHeader),
 				},
 			},
+			openCommand(f),
 			{
 				Name: "point", Usage: "create a named restore point", ArgsUsage: "NAME",
 				Action: f.ProcedureAction(createRestorePoint),

@@ -11,6 +11,7 @@ import (
 var Effects = cmdutil.Effects{
 	"backup create": cmdutil.Changing,
 	"backup list":   cmdutil.ReadOnly,
+	"backup open":   cmdutil.Changing,
 	"backup point":  cmdutil.Changing,
 	"backup test":   cmdutil.Changing,
 	"backup verify": cmdutil.ReadOnly,

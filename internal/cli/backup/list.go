@@ -23,8 +23,10 @@ type groupBackups struct {
 	Group           fsm.GroupID           `json:"group"`
 	From            time.Time             `json:"recoverable_from,omitzero"`
 	To              time.Time             `json:"recoverable_to,omitzero"`
+	WindowStart     time.Time             `json:"window_start,omitzero"`
 	Backups         []listedBackup        `json:"backups"`
 	Run             *fsm.BackupRun        `json:"in_progress,omitempty"`
+	Progress        string                `json:"progress,omitempty"`
 	Last            *fsm.BackupResult     `json:"last,omitempty"`
 	LastTest        *fsm.RestoreTest      `json:"restore_test,omitempty"`
 	PastRestores    []fsm.PastRestore     `json:"past_restores,omitempty"`
@@ -49,14 +51,21 @@ type listedBackup struct {
 	Defect fsm.BackupDefect `json:"defect,omitempty"`
 }
 
+func requireBackupsOn(s *fsm.State) error {
+	if s.Cluster.Settings.Backups.Tool == "" {
+		return message.Errorf("backups are off:" +
+			"\nHINT: choose a backup tool, for example with 'matriarch config set backup=pgbackrest'")
+	}
+	return nil
+}
+
 func listBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	groups, err := selectGroups(c, st)
 	if err != nil {
 		return err
 	}
-	if st.State.Cluster.Settings.Backups.Tool == "" {
-		return message.Errorf("backups are off:" +
-			"\nHINT: choose a backup tool, for example with 'matriarch config set backup=pgbackrest'")
+	if err := requireBackupsOn(st.State); err != nil {
+		return err
 	}
 	out := []groupBackups{}
 	for _, g := range groups {
@@ -65,10 +74,14 @@ func listBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 			PastRestores: g.PastRestores, Gaps: g.Backups.Gaps,
 			ArchiveError: st.State.Nodes[g.Lease.Holder].Report.ArchiveError(), Repositories: g.Backups.Repositories,
 			ScheduledPoints: st.State.ScheduledPoints, NamedPoints: st.State.NamedPoints, group: g,
-			label: st.State.Label(g.ID),
+			label: st.State.Label(g.ID), WindowStart: st.State.WindowStart(st.At),
 		}
 		for _, k := range g.Backups.Catalog {
 			b.Backups = append(b.Backups, listedBackup{k, g.CheckBackup(k)})
+		}
+		if b.Run != nil {
+			own, _ := f.Ops.FetchStatus(c.Context, st.State.Nodes[b.Run.Node]) // The list is useful without it.
+			b.Progress = cmp.Or(own.Progress, progress.Stats{Activity: own.Backup}).String()
 		}
 		b.From, b.To = st.State.RecoverableRange(g)
 		b.needsPoint = st.State.NeedsCommonRestorePoint() && len(g.UsableBackups()) > 0
@@ -78,6 +91,7 @@ func listBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		for _, b := range out {
 			b.render(w)
 		}
+		w.Linef("Matriarch retains %s.", wording.Retention(st.State.Cluster.Settings.Backups))
 		if earliest, ok := findEarliestPointTime(st.State, out); ok {
 			renderPoints(w, st.State, earliest)
 		}
@@ -149,6 +163,7 @@ func (b groupBackups) render(w tty.Stream) {
 	if b.Run != nil {
 		w.Linef("A backup has been in progress since %s, requested by %s.",
 			render.Time(b.Run.At), b.Run.By.String())
+		w.PlainItem("Progress: ", b.Progress)
 	}
 	if b.Last != nil && !b.Last.Succeeded() {
 		w.Linef("The last backup failed at %s: %s", render.Time(b.Last.Ended), view.EndingText(b.Last.Ending))

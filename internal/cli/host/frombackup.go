@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"time"
 	"unicode"
 
@@ -16,17 +15,10 @@ import (
 	"matriarch/internal/backup/newcluster"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/local/serverconfig"
-	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/message"
-	"matriarch/internal/util/osuser"
-	"matriarch/internal/util/progress"
-	"matriarch/internal/util/tty"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgformat"
 	"matriarch/transport"
 )
 
@@ -113,7 +105,7 @@ func parseFromBackupOptions(from fsm.Source, to string, timelines []string) (opt
 func restoreCoordinator(
 	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, opts fromBackupOptions,
 ) (data initialData, err error) {
-	copier, err := newCopier(f, *cfg, opts.from)
+	copier, err := newcluster.NewCopier(*cfg, opts.from, f.Err)
 	if err != nil {
 		return data, err
 	}
@@ -175,7 +167,7 @@ func restoreWorker(
 			"\nDETAIL: the cluster is waiting for the groups %v, not for group %d:"+
 			"\nHINT: choose one with --group; standbys join without --from-backup", data.origin.Awaited, g)
 	}
-	copier, err := newCopier(f, cfg, *data.origin.Source)
+	copier, err := newcluster.NewCopier(cfg, *data.origin.Source, f.Err)
 	if err != nil {
 		return data, err
 	}
@@ -194,42 +186,4 @@ func installCopy(ctx context.Context) func(*pgmanager.Instance, transport.JoinRe
 	return func(m *pgmanager.Instance, _ transport.JoinResponse) error {
 		return m.Restorer.InstallOtherClusterCopy(ctx)
 	}
-}
-
-func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*newcluster.Copier, error) {
-	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), statedir.NewPassword(), statedir.NewPassword())
-	if err != nil {
-		return nil, err
-	}
-	if id, err := datadir.DataSystemID(pgcfg.User, pgcfg.DataDir); err != nil {
-		return nil, err
-	} else if id != "" {
-		return nil, message.Errorf("data directory %s is not empty:"+
-			"\nHINT: move it away, or choose another directory with --data-dir", pgcfg.DataDir)
-	}
-	if err := osuser.MkdirAllTraversable(cfg.StateDir); err != nil {
-		return nil, fmt.Errorf("could not create the state directory: %w", err)
-	}
-	pgcfg.Superuser = pgformat.ManagerRole
-	pgcfg.WALClient, err = serverconfig.WALClientCommand(pgcfg)
-	if err != nil {
-		return nil, err
-	}
-	m, err := openInstance(f, pgcfg)
-	var mu sync.Mutex // guards live
-	live := tty.NewLive(f.Err)
-	say := func(format string, args ...any) {
-		mu.Lock()
-		defer mu.Unlock()
-		live = tty.NewLive(f.Err) // The last progress line stays on the screen.
-		tty.Of(f.Err).Linef(format, args...)
-	}
-	show := func(stats progress.Stats) {
-		mu.Lock()
-		defer mu.Unlock()
-		live.Show(progress.Task{Name: "copy", Stats: stats})
-	}
-	return &newcluster.Copier{
-		PG: m, Socket: serverconfig.WALSocket(pgcfg), From: from, Printf: say, ShowProgress: show,
-	}, err
 }
