@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
+	"matriarch/test/harness/pgtest"
 )
 
 // hideStanza makes the first repository look as if it were not mounted, for one stanza.
@@ -215,6 +216,18 @@ func TestSecondRepository(t *testing.T) {
 
 	p.PowerOff()
 	hideStanza(t, name)
+	refused := c.NewNode("s1", 0)
+	out, err := manual(t, "Create a new cluster from a backup").try(refused, "matriarch-67bcb861-0",
+		name+" --pg-bin="+pgtest.Bin()+" "+strings.Join(refused.HostFlags(), " "), "2026-03-01 11:42", "latest")
+	require.Error(t, err, "the lost repository may have had more commits")
+	require.Contains(t, out, "repo1 cannot be read")
+
+	// The operator makes the remaining repository the only one.
+	require.NoError(t, os.Remove(filepath.Join(os.Getenv("PGBACKREST_CONFIG_INCLUDE_PATH"), name+".conf")))
+	for _, part := range []string{"archive", "backup"} {
+		require.NoError(t, os.Symlink(filepath.Join(c.Dir, "repo2", part, name),
+			filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), part, name)))
+	}
 	_, restored := fromBackup(t, name, "latest")
 	wantNumber(t, restored, "SELECT sum(n) FROM kept", 3)
 }
