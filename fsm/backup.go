@@ -69,6 +69,8 @@ type GroupBackups struct {
 	Run     *BackupRun    `json:"run,omitempty"`     // Run is nil unless a backup is running.
 	Last    *BackupResult `json:"last,omitempty"`    // Last is the result of the newest run.
 	Catalog []Backup      `json:"catalog,omitempty"` // Catalog lists the stored backups, oldest first.
+	// FirstEnded is when the first usable backup ended, even if that is gone.
+	FirstEnded time.Time `json:"first_ended,omitzero"`
 
 	RunningTest *RestoreTest `json:"running_test,omitempty"` // RunningTest is nil unless a test is running.
 	LastTest    *RestoreTest `json:"last_test,omitempty"`    // LastTest is the newest completed test.

@@ -2,13 +2,13 @@ package fsm
 
 import (
 	"cmp"
-	"slices"
 	"time"
 )
 
 const defaultWindow = 7 * day
 
-// backupWindowProtocol is the protocol version from which the state lists the full backups of the whole window.
+// backupWindowProtocol is the protocol version from which the state lists the full backups of the whole window, and has
+// GroupBackups.FirstEnded.
 const backupWindowProtocol = 4
 
 // Window returns the setting backup_window, which is 0 if that is off.
@@ -54,12 +54,9 @@ func (s *State) FindShortWindow(now time.Time) (from time.Time, isShort bool) {
 	start := now.Add(-b.Window())
 	for _, id := range s.ActiveGroups() {
 		g := s.Groups[id]
-		isOld := slices.ContainsFunc(g.Backups.Repositories, func(r Repository) bool { return r.Since.Before(start) })
-		usableFrom, _ := g.RecoverableRange()
-		hasLostBackup := slices.ContainsFunc(g.Backups.Catalog, func(k Backup) bool {
-			return k.Ended.Before(usableFrom) && !g.CheckBackup(k).IsPermanent()
-		})
-		if at, _ := s.RecoverableRange(g); isOld || hasLostBackup {
+		first := g.Backups.FirstEnded
+		ownFrom, _ := g.RecoverableRange()
+		if at, _ := s.RecoverableRange(g); !first.IsZero() && (first.Before(start) || first.Before(ownFrom)) {
 			from = later(from, at)
 		}
 	}

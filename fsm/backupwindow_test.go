@@ -19,17 +19,17 @@ func TestLongCatalogKeepsItsOldestFullBackups(t *testing.T) {
 func TestFindShortWindow(t *testing.T) {
 	now := time.Date(2027, 1, 31, 0, 0, 0, 0, time.UTC)
 	for name, tc := range map[string]struct {
-		repositoryDays, backupDays time.Duration
-		damaged                    []string
-		isShort                    bool
+		firstDays, backupDays time.Duration
+		damaged               []string
+		isShort               bool
 	}{
-		"a young repository":           {3, 2, nil, false},
+		"a young repository":           {3, 3, nil, false},
 		"a whole window":               {30, 8, nil, false},
 		"an old backup has vanished":   {30, 2, nil, true},
 		"the oldest backup is damaged": {3, 3, []string{"old"}, true},
 	} {
 		s := State{Groups: map[GroupID]Group{0: {SystemID: "1", Backups: GroupBackups{
-			Repositories: []Repository{{Since: now.Add(-tc.repositoryDays * day), Damaged: tc.damaged}},
+			FirstEnded: now.Add(-tc.firstDays * day), Repositories: []Repository{{Damaged: tc.damaged}},
 			Catalog: []Backup{
 				{Label: "old", Full: true, Ended: now.Add(-tc.backupDays * day)},
 				{Label: "new", Full: true, Ended: now.Add(-day)},

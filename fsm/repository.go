@@ -178,6 +178,9 @@ func recordInventory(e transition, g Group, inv Inventory) Group {
 	maxOldFull := 0
 	if e.Cluster.ActiveProtocol >= backupWindowProtocol {
 		maxOldFull = maxBackups
+		if next.Backups.FirstEnded.IsZero() {
+			next.Backups.FirstEnded, _ = next.RecoverableRange()
+		}
 	}
 	next.Backups.Catalog = limitCatalog(next.Backups.Catalog, maxOldFull)
 	return next

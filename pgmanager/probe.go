@@ -36,12 +36,13 @@ func (m *Monitor) Probe(ctx context.Context, flushesWAL bool, onConnected func()
 func (m *Monitor) ReadActivity() fsm.ServerActivity {
 	children, _ := host.ListChildren(m.host.Postmaster.LastPID()) // Without /proc, there is no sign of progress.
 	postmaster, _ := host.ReadProcess(m.host.Postmaster.LastPID())
+	isWaitingForDisk := slices.ContainsFunc(children, func(p host.Process) bool { return p.IsWaitingForDisk })
 	return fsm.ServerActivity{
 		PostmasterWakeups: m.host.CountWakeups(postmaster.PID), IsPostmasterRunnable: postmaster.IsRunnable,
 		IsPostmasterWaitingForDisk: postmaster.IsWaitingForDisk,
 		WALDiskWrites:              m.data.WALDisk().CountWrites(),
 		CheckedDiskWrites:          m.data.CheckedDisk().CountWrites(),
-		IsWaitingForDisk:           slices.ContainsFunc(children, func(p host.Process) bool { return p.IsWaitingForDisk }),
+		IsWaitingForDisk:           isWaitingForDisk,
 		IsWaitingForLock:           m.logins.isOwnLoginWaiting(), IsCheckingWALDisk: m.data.IsWritingTestFile(),
 	}
 }

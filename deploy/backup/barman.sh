@@ -96,7 +96,8 @@ list() {
   describe_backups | jq -c '.base_backup_information as $b | {label: .backup_id, full: true,
     began: ($b.begin_time | sub(" "; "T")), ended: ($b.end_time | sub(" "; "T")),
     start: $b.begin_lsn, stop: $b.end_lsn, timeline: $b.timeline,
-    size: ($b.cluster_size_bytes // $b.disk_usage_bytes), stored: ($b.backup_size_bytes // $b.disk_usage_bytes)}'
+    size: (.cluster_size_bytes // $b.backup_size_bytes // $b.disk_usage_bytes),
+    stored: ($b.backup_size_bytes // $b.disk_usage_bytes)}'
 }
 
 # Lists the files, because Barman's catalog omits segments that have just arrived and still includes deleted ones.

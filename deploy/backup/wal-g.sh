@@ -107,8 +107,8 @@ can_read() { wal-g st cat "$@" >/dev/null 2>&1 </dev/null; }
 verify() {
   local name names files file needed=() damaged=() has_decoded=false
   check_repository
+  names=$(list | jq -r .label) # A backup that ends between these two lines must not seem to be incomplete.
   files=$(list_files -r)
-  names=$(list | jq -r .label)
   for name in $names; do
     file=basebackups_005/$name/files_metadata.json
     needed+=("$file")

@@ -136,8 +136,10 @@ func PlanRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) (p MovePla
 
 // notifyOfPlanning shows that Citus is planning shard moves, until the returned function is called.
 func notifyOfPlanning(r *ops.Runner) (done func()) {
-	r.ShowProgress(progress.Task{Name: "planning",
-		Activity: "Citus is choosing the shards to move; Ctrl-C cancels"})
+	r.ShowProgress(progress.Task{
+		Name:     "planning",
+		Activity: "Citus is choosing the shards to move; Ctrl-C cancels",
+	})
 	return func() { r.ShowProgress() }
 }
 

@@ -27,6 +27,7 @@ import (
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/util/version"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -72,9 +73,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err := site.EnterIncarnation(cfg); err != nil {
 		return err
 	}
-	pastcopy.RemoveAbandoned(cfg, func(err error) {
-		log.Warn("could not delete an abandoned restored copy", "error", err)
-	})
+	removeAbandonedCopy(ctx, cfg, log)
 	if err := process.Confine(cfg, file, log); err != nil {
 		return err
 	}
@@ -87,6 +86,16 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	n.systemd.Ready()
 	go n.handleSignals(ctx, cancel, signals, file)
 	return n.restartOrExit(ctx, n.run(ctx), log)
+}
+
+// removeAbandonedCopy deletes what 'matriarch backup open' has left at a crash of the host.
+func removeAbandonedCopy(ctx context.Context, cfg config.Config, log *slog.Logger) {
+	account, err := host.AccountFor(cfg.PostgreSQL.User, cfg.PostgreSQL.DataDir)
+	if err == nil { // An arbiter has no such account.
+		pastcopy.RemoveAbandoned(ctx, cfg.StateDir, account, func(err error) {
+			log.Warn("could not delete an abandoned restored copy", "error", err)
+		})
+	}
 }
 
 // hasTooOldProtocol reports whether the node's state shows a protocol version that this release no longer supports.

@@ -491,7 +491,7 @@ var problemCases = []struct {
 			for id := range st.State.Groups {
 				viewtest.ChangeGroup(st, id, func(g *fsm.Group) {
 					g.Backups.Catalog = []fsm.Backup{{Ended: ago(2 * time.Hour)}}
-					g.Backups.Repositories = []fsm.Repository{{Since: ago(200 * time.Hour)}}
+					g.Backups.FirstEnded = ago(200 * time.Hour)
 				})
 			}
 		}),

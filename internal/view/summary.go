@@ -92,13 +92,8 @@ func newSummary(st Status, c Cluster) Summary {
 	}
 	if name := findFullDisk(st, p.Group); name != "" && (p.Grade == Down || s.Stale) && st.Superseded == nil {
 		s.Headline = "The disk is full on " + name + ". " + s.Headline
-		p.Step = NextStep{Advice: "free disk space on " + name}
+		p.Step = adviseOnFullDisk(c, p.Group, name)
 		p.Runbook, p.Help = "disk-full", "matriarch runbook disk-full"
-		if slices.ContainsFunc(c.Problems, func(other Problem) bool {
-			return other.Group == p.Group && (other.Code == "archive-failing" || other.Code == "repository-unusable")
-		}) {
-			p.Step.Advice = "repair the archive, so that the WAL that waits for it can be removed, or " + p.Step.Advice
-		}
 	}
 	s.Sign, s.Key = cmp.Or(s.Sign, p.Grade.Sign()), cmp.Or(s.Key, s.Headline)
 	s.Grade = p.Grade
@@ -113,6 +108,16 @@ func newSummary(st Status, c Cluster) Summary {
 		}
 	}
 	return s
+}
+
+func adviseOnFullDisk(c Cluster, group fsm.GroupID, node string) NextStep {
+	advice := "free disk space on " + node
+	if slices.ContainsFunc(c.Problems, func(p Problem) bool {
+		return p.Group == group && (p.Code == "archive-failing" || p.Code == "repository-unusable")
+	}) {
+		advice = "repair the archive, so that the WAL that waits for it can be removed, or " + advice
+	}
+	return NextStep{Advice: advice}
 }
 
 // findFullDisk returns the name of the group's last primary if its disk is full, and otherwise "". Without the Raft

@@ -280,10 +280,10 @@ func (s *Staging) recoveryArgs(dir string, p RestoreSpec, plan recoveryPlan, sou
 const recoveryHBA = "matriarch-restore.hba"
 
 // prepareRecovery sets up the data directory dir for archive recovery, with authMethod as the authentication method for
-// all connections on the Unix socket. It also removes postgresql.auto.conf temporarily, because PostgreSQL would apply
-// that file's settings even with another config_file. The caller must call the returned function after the server has
-// stopped, to undo these changes.
-func (s *Staging) prepareRecovery(dir, authMethod string) (undo func() error, err error) {
+// the superusers and moreRoles on the Unix socket. It also removes postgresql.auto.conf temporarily, because PostgreSQL
+// would apply that file's settings even with another config_file. The caller must call the returned function after the
+// server has stopped, to undo these changes.
+func (s *Staging) prepareRecovery(dir, authMethod string, moreRoles ...string) (undo func() error, err error) {
 	hba, signal := filepath.Join(dir, recoveryHBA), filepath.Join(dir, "recovery.signal")
 	auto := filepath.Join(dir, host.AutoConfName)
 	content, err := s.Host.ReadConfFile(auto)
@@ -293,8 +293,13 @@ func (s *Staging) prepareRecovery(dir, authMethod string) (undo func() error, er
 	undo = func() error {
 		return errors.Join(s.Host.RemoveFile(hba), s.Host.RemoveFile(signal), s.Host.ReplaceFile(auto, content))
 	}
+	// The node's own server can open the socket too, and Citus lets any role make it connect under that role's name.
+	var rules []byte
+	for _, role := range append(moreRoles, s.Host.Superuser, pgformat.ManagerRole, s.Host.Account.Name) {
+		rules = fmt.Appendf(rules, "local all \"%s\" %s\n", strings.ReplaceAll(role, `"`, `""`), authMethod)
+	}
 	return undo, errors.Join(
-		s.Host.ReplaceFile(hba, []byte("local all all "+authMethod+"\n")),
+		s.Host.ReplaceFile(hba, rules),
 		s.Host.ReplaceFile(signal, nil),
 		s.Host.RemoveFile(filepath.Join(dir, "standby.signal")),
 		s.Host.RemoveFile(auto))

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
-	"strings"
 	"syscall"
 
 	"matriarch/pgmanager/host"
@@ -22,12 +21,8 @@ func (r *Restorer) StartCopy(
 	if err != nil {
 		return nil, err
 	}
-	// Production's backends can open the socket too, and Citus lets any role make them connect under its own name.
-	hba := fmt.Sprintf("local all \"%s\",\"%s\" trust\n", r.Host.Superuser, strings.ReplaceAll(superuser, `"`, `""`))
-	err = errors.Join(r.Host.ReplaceFile(filepath.Join(dir, recoveryHBA), []byte(hba)),
-		r.Host.RemoveFile(filepath.Join(dir, "standby.signal")),
-		r.Host.RemoveFile(filepath.Join(dir, host.AutoConfName)))
-	if err != nil {
+	_, err = r.Staging.prepareRecovery(dir, "trust", superuser)
+	if err = errors.Join(err, r.Host.RemoveFile(filepath.Join(dir, "recovery.signal"))); err != nil {
 		return nil, err
 	}
 	values := r.Staging.isolatedSettings(dir)

@@ -68,8 +68,7 @@ func TestFindLongestGap(t *testing.T) {
 		if got.String() != want {
 			t.Errorf("at second %d: got %s, want %s", now, got, want)
 		}
-		r := caseResult{system: matriarchSystem, failure: failure{limits: hostLimits}}
-		r.ViaProxy = got
+		r := caseResult{system: matriarchSystem, failure: failure{limits: hostLimits}, ViaProxy: got}
 		if r.failsRun() != got.IsBlocked {
 			t.Errorf("a gap of %s has the misses %q", got, r.listMisses())
 		}

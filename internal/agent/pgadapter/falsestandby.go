@@ -97,7 +97,8 @@ type commitVerifier struct {
 }
 
 // admitTest reports whether a test must begin now. That is so if a transaction has ended that the synchronous standbys
-// may not have, or if several have ended since the last test. An idle server is never tested. The argument isReplicated says that they have all WAL.
+// may not have, or if several have ended since the last test. An idle server is never tested. The argument isReplicated
+// says that the standbys have all WAL.
 func (v *commitVerifier) admitTest(now time.Time, xmax int64, isReplicated bool) bool {
 	if isReplicated {
 		v.verifiedXmax = xmax

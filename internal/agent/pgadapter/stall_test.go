@@ -173,7 +173,8 @@ func TestAbandonedTimeline(t *testing.T) {
 			s.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, Upstream: &up})
 			awaitLog("new timeline 4 is not a child")
 			d := stallDetector{
-				pg: s.Instance, log: s.Host.Log, linkSecurity: func() fsm.LinkSecurity { return "" }}
+				pg: s.Instance, log: s.Host.Log, linkSecurity: func() fsm.LinkSecurity { return "" },
+			}
 			address := net.JoinHostPort(next.Host.Address, strconv.Itoa(next.Host.Port))
 			topology := agent.Topology{Members: []fsm.Node{{ID: next.ID, Postgres: address}}}
 			s.Eventually("is found stuck", func(o pgmanager.Observation) bool {

@@ -4,35 +4,31 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"path/filepath"
 	"sync"
 
 	"matriarch/fsm"
-	"matriarch/internal/config"
 	"matriarch/internal/local/serverconfig"
-	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/util/tty"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
 
 // NewCopier returns a Copier for the empty data directory of a configuration. It writes its progress to out. The caller
 // must close Copier.PG.
-func NewCopier(cfg config.Config, from fsm.Source, out io.Writer) (*Copier, error) {
-	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), statedir.NewPassword(), statedir.NewPassword())
-	if err != nil {
-		return nil, err
-	}
+func NewCopier(pgcfg host.Config, from fsm.Source, out io.Writer) (_ *Copier, err error) {
 	if id, err := datadir.DataSystemID(pgcfg.User, pgcfg.DataDir); err != nil {
 		return nil, err
 	} else if id != "" {
 		return nil, message.Errorf("data directory %s is not empty:"+
 			"\nHINT: move it away, or choose another directory with --data-dir", pgcfg.DataDir)
 	}
-	if err := osuser.MkdirAllTraversable(cfg.StateDir); err != nil {
+	if err := osuser.MkdirAllTraversable(filepath.Dir(pgcfg.RunDir)); err != nil {
 		return nil, fmt.Errorf("could not create the state directory: %w", err)
 	}
 	pgcfg.Superuser, pgcfg.TLS, pgcfg.QuotesPrograms = pgformat.ManagerRole, false, true

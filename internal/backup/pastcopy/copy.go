@@ -20,7 +20,6 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/backup/newcluster"
-	"matriarch/internal/config"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/datadir"
@@ -31,10 +30,11 @@ import (
 
 // Copy is a copy of the cluster's past.
 type Copy struct {
-	Config config.Config // the configuration of the local node
-	State  *fsm.State
-	Client rpc.Sender
-	Parent string // the directory in which the copy is built
+	Server   host.Config // the local node's server, with passwords that are not its own
+	StateDir string
+	State    *fsm.State
+	Client   rpc.Sender
+	Parent   string // the directory in which the copy is built
 	// Target is a named restore point. For a time, it has no name, and that time in both From and At.
 	Target   fsm.RestorePoint
 	Progress io.Writer
@@ -66,7 +66,7 @@ func (c *Copy) Run(ctx context.Context, onOpen func(Access) error) (err error) {
 		return message.Errorf("the path %q contains a comma, a space or a quote:"+diskHint, c.Parent)
 	}
 	var remove func() error
-	if c.dir, remove, err = createDirectory(c.Config.StateDir, c.Parent); err != nil {
+	if c.dir, remove, err = createDirectory(ctx, c.StateDir, c.Parent); err != nil {
 		return err
 	}
 	defer func() {
@@ -168,12 +168,11 @@ func (c *Copy) restoreGroup(
 
 // newCopier returns a Copier that writes only below the group's directory in the copy.
 func (c *Copy) newCopier(id fsm.GroupID) (*newcluster.Copier, error) {
-	cfg, own := c.Config, c.Config.PostgreSQL
-	cfg.StateDir = filepath.Dir(c.socketDir(id))
-	tablespaces := filepath.Join(cfg.StateDir, "tablespaces")
+	own, dir := c.Server, filepath.Dir(c.socketDir(id))
+	tablespaces := filepath.Join(dir, "tablespaces")
 	account, err := host.AccountFor(own.User, own.DataDir)
 	if err == nil {
-		err = osuser.MkdirAllTraversable(cfg.StateDir)
+		err = osuser.MkdirAllTraversable(dir)
 	}
 	if err == nil {
 		err = cmp.Or(os.Mkdir(tablespaces, 0o700), os.Chown(tablespaces, int(account.UID), int(account.GID)))
@@ -181,10 +180,10 @@ func (c *Copy) newCopier(id fsm.GroupID) (*newcluster.Copier, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.PostgreSQL = config.PostgreSQL{
-		BinDir: own.BinDir, Listen: own.Listen, Advertise: own.Advertise, User: account.Name,
-		ReplicationUser: own.ReplicationUser, TablespaceMap: map[string]string{datadir.AnyLocation: tablespaces},
-	}
+	cfg := own
+	cfg.DataDir, cfg.RunDir, cfg.SocketDir = filepath.Join(dir, "pgdata"), filepath.Join(dir, "pg"), c.socketDir(id)
+	cfg.User, cfg.ServerLogFile, cfg.Parameters = account.Name, filepath.Join(dir, "postgresql.log"), nil
+	cfg.WALDir, cfg.TablespaceMap = "", map[string]string{datadir.AnyLocation: tablespaces}
 	copier, err := newcluster.NewCopier(cfg, c.source, c.Progress)
 	if err != nil {
 		return nil, err

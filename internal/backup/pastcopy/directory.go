@@ -10,10 +10,8 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"matriarch/internal/config"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
-	"matriarch/pgmanager/host"
 )
 
 const (
@@ -39,10 +37,10 @@ func lockRecord(stateDir string, flags int) (*os.File, error) {
 
 // startRemover starts a process that deletes the recorded directory, if any. It does so when this process calls remove,
 // or dies.
-func startRemover(record *os.File) (remove func() error, err error) {
+func startRemover(ctx context.Context, record *os.File) (remove func() error, err error) {
 	const script = `read -r _; dir=$(cat "$0") && case $dir in /*/` + dirName + ` | /` + dirName +
 		`) rm -rf -- "$dir" || { sleep 5; rm -rf -- "$dir"; } ;; esac && : >"$0"` // A dying server may add a file.
-	cmd := exec.CommandContext(context.Background(), "/bin/sh", "-c", script, record.Name())
+	cmd := exec.CommandContext(context.WithoutCancel(ctx), "/bin/sh", "-c", script, record.Name())
 	cmd.Dir, cmd.ExtraFiles, cmd.SysProcAttr = "/", []*os.File{record}, &syscall.SysProcAttr{Setsid: true}
 	var alive io.Closer
 	if alive, err = cmd.StdinPipe(); err == nil {
@@ -58,20 +56,19 @@ func startRemover(record *os.File) (remove func() error, err error) {
 
 // RemoveAbandoned deletes a copy that a crash of the host has left behind. It does not wait for the deletion. The agent
 // may not enter the directories of PostgreSQL's account, so that account empties them first.
-func RemoveAbandoned(cfg config.Config, onError func(error)) {
-	record, err := lockRecord(cfg.StateDir, 0)
+func RemoveAbandoned(ctx context.Context, stateDir string, account osuser.Account, onError func(error)) {
+	record, err := lockRecord(stateDir, 0)
 	if err != nil { // There has been no copy, or it is in use.
 		return
 	}
 	defer record.Close()
 	dir, _ := io.ReadAll(record)
-	account, err := host.AccountFor(cfg.PostgreSQL.User, cfg.PostgreSQL.DataDir)
-	if err != nil || filepath.Base(string(dir)) != dirName {
+	if filepath.Base(string(dir)) != dirName {
 		return
 	}
-	empty := exec.CommandContext(context.Background(), "rm", "-rf", "--", string(dir)) //nolint:gosec // our record
-	empty.Dir, empty.SysProcAttr = "/", account.ProcessAttributes()
-	remove, err := startRemover(record)
+	empty := exec.CommandContext(ctx, "rm", "-rf", "--", string(dir)) //nolint:gosec // our record
+	empty.Dir, empty.Env, empty.SysProcAttr = "/", account.Environment(), account.ProcessAttributes()
+	remove, err := startRemover(ctx, record)
 	if err := errors.Join(err, empty.Start()); err != nil {
 		onError(err)
 		return
@@ -86,13 +83,13 @@ func RemoveAbandoned(cfg config.Config, onError func(error)) {
 
 // createDirectory creates an empty directory for the copy in parent. It exists until remove is called, or this process
 // dies.
-func createDirectory(stateDir, parent string) (dir string, remove func() error, err error) {
+func createDirectory(ctx context.Context, stateDir, parent string) (dir string, remove func() error, err error) {
 	record, err := lockRecord(stateDir, os.O_CREATE)
 	if err != nil {
 		return "", nil, err
 	}
 	defer record.Close()
-	if remove, err = startRemover(record); err == nil { // An abandoned copy goes first.
+	if remove, err = startRemover(ctx, record); err == nil { // An abandoned copy goes first.
 		err = remove()
 	}
 	dir = filepath.Join(parent, dirName)
@@ -100,7 +97,7 @@ func createDirectory(stateDir, parent string) (dir string, remove func() error, 
 		err = osuser.CheckOnlyRootCanChangeOnceCreated(dir)
 	}
 	if err == nil {
-		remove, err = startRemover(record)
+		remove, err = startRemover(ctx, record)
 	}
 	if err != nil {
 		return "", nil, err

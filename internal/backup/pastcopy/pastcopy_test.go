@@ -9,16 +9,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
-	"matriarch/internal/config"
+	"matriarch/internal/util/osuser"
 )
 
 func TestDirectoryIsExclusiveAndRemoved(t *testing.T) {
 	state, parent := t.TempDir(), t.TempDir()
-	dir, remove, err := createDirectory(state, parent)
+	dir, remove, err := createDirectory(t.Context(), state, parent)
 	require.NoError(t, err)
-	_, _, err = createDirectory(state, t.TempDir())
+	_, _, err = createDirectory(t.Context(), state, t.TempDir())
 	require.ErrorContains(t, err, "another copy is open")
-	RemoveAbandoned(config.Config{StateDir: state}, func(err error) { t.Error(err) })
+	RemoveAbandoned(t.Context(), state, currentAccount(t), func(err error) { t.Error(err) })
 	require.DirExists(t, dir)
 	require.NoError(t, remove())
 	require.NoDirExists(t, dir)
@@ -28,7 +28,7 @@ func TestForeignDirectoryIsNeverDeleted(t *testing.T) {
 	parent := t.TempDir()
 	foreign := filepath.Join(parent, dirName)
 	require.NoError(t, os.Mkdir(foreign, 0o700))
-	_, _, err := createDirectory(t.TempDir(), parent)
+	_, _, err := createDirectory(t.Context(), t.TempDir(), parent)
 	require.ErrorIs(t, err, os.ErrExist)
 	require.DirExists(t, foreign)
 }
@@ -38,7 +38,7 @@ func TestAbandonedCopyIsRemoved(t *testing.T) {
 	dir, record := filepath.Join(t.TempDir(), "a b", dirName), filepath.Join(state, recordName)
 	require.NoError(t, os.MkdirAll(dir+"/0", 0o700))
 	require.NoError(t, os.WriteFile(record, []byte(dir), 0o600))
-	RemoveAbandoned(config.Config{StateDir: state}, func(err error) { t.Error(err) })
+	RemoveAbandoned(t.Context(), state, currentAccount(t), func(err error) { t.Error(err) })
 	require.Eventually(t, func() bool {
 		path, err := os.ReadFile(record)
 		return err == nil && len(path) == 0
@@ -66,4 +66,11 @@ func TestPlanSource(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, from.Parts, 1, "a worker that was added later is left out")
 	require.ErrorContains(t, checkRoom(t.TempDir(), from), "--dir")
+}
+
+func currentAccount(t *testing.T) osuser.Account {
+	t.Helper()
+	account, err := osuser.Current()
+	require.NoError(t, err)
+	return account
 }

@@ -77,7 +77,7 @@ func watchRoom(ctx context.Context, dir string) error {
 		return free < reserve/2, err
 	})
 	if ctx.Err() != nil {
-		return nil
+		return nil //nolint:nilerr // The copy has ended for another reason.
 	}
 	return cmp.Or(err, message.Errorf("the copy was ended, because the disk of %s is nearly full:"+diskHint, dir))
 }

@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/backup/pastcopy"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/local/serverconfig"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
@@ -59,11 +60,16 @@ func openPast(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return err
 	}
 	ctx, isOpen := f.CancelOnInterrupt(c.Context), false
+	cfg = serverconfig.WithRunningLocation(ctx, cfg)
+	server, err := serverconfig.WithPasswords(cfg, statedir.NewPassword(), statedir.NewPassword())
+	if err != nil {
+		return err
+	}
 	past := pastcopy.Copy{
-		Config: serverconfig.WithRunningLocation(ctx, cfg), State: st.State, Client: f.Client, Parent: parent,
+		Server: server, StateDir: cfg.StateDir, State: st.State, Client: f.Client, Parent: parent,
 		Target: target, Progress: f.Err, Printf: tty.Of(f.Err).Linef,
 	}
-	err := past.Run(ctx, func(a pastcopy.Access) error {
+	err = past.Run(ctx, func(a pastcopy.Access) error {
 		isOpen = true
 		return f.Print(a, func(w tty.Stream) { describeAccess(w, a, f) })
 	})

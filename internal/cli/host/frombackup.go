@@ -15,6 +15,8 @@ import (
 	"matriarch/internal/backup/newcluster"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
+	"matriarch/internal/local/serverconfig"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/message"
 	"matriarch/pgmanager"
@@ -105,7 +107,7 @@ func parseFromBackupOptions(from fsm.Source, to string, timelines []string) (opt
 func restoreCoordinator(
 	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, opts fromBackupOptions,
 ) (data initialData, err error) {
-	copier, err := newcluster.NewCopier(*cfg, opts.from, f.Err)
+	copier, err := newCopier(f, *cfg, opts.from)
 	if err != nil {
 		return data, err
 	}
@@ -167,7 +169,7 @@ func restoreWorker(
 			"\nDETAIL: the cluster is waiting for the groups %v, not for group %d:"+
 			"\nHINT: choose one with --group; standbys join without --from-backup", data.origin.Awaited, g)
 	}
-	copier, err := newcluster.NewCopier(cfg, *data.origin.Source, f.Err)
+	copier, err := newCopier(f, cfg, *data.origin.Source)
 	if err != nil {
 		return data, err
 	}
@@ -186,4 +188,12 @@ func installCopy(ctx context.Context) func(*pgmanager.Instance, transport.JoinRe
 	return func(m *pgmanager.Instance, _ transport.JoinResponse) error {
 		return m.Restorer.InstallOtherClusterCopy(ctx)
 	}
+}
+
+func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*newcluster.Copier, error) {
+	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), statedir.NewPassword(), statedir.NewPassword())
+	if err != nil {
+		return nil, err
+	}
+	return newcluster.NewCopier(pgcfg, from, f.Err)
 }

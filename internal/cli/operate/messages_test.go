@@ -21,9 +21,11 @@ func TestEndQuestionWarnsThatStoppedPrimaryMayBeReplaced(t *testing.T) {
 }
 
 func TestSlotsListPrintsOneLinePerSlotAt100Columns(t *testing.T) {
-	row := slotRow{Node: "coord-1", Kind: "permanent",
+	row := slotRow{
+		Node: "coord-1", Kind: "permanent",
 		Name: "m_" + strings.Repeat("f", 32), Type: fsm.Logical, Database: "warehouse", Plugin: "test_decoding",
-		WALStatus: "unreserved", Retained: 100 << 20}
+		WALStatus: "unreserved", Retained: 100 << 20,
+	}
 	var out strings.Builder
 	slotView{Slots: []slotRow{row, row}, showsGroups: true}.render(tty.Stream{Writer: &out, Width: 100})
 	clitest.WantFits(t, "slots list", out.String(), 100)

@@ -141,8 +141,7 @@ func (t Text) divide(escape func(string) string) string {
 		}
 		restOfLine, _, _ := strings.Cut(after, "\n")
 		indent := ""
-		if start := strings.LastIndex(before, "\n"); start >= 0 {
-			line := before[start+1:]
+		if _, line, ok := strings.CutLast(before, "\n"); ok {
 			indent = strings.Repeat(" ", len(line)-len(strings.TrimLeft(line, " -")))
 		}
 		text = before + escape(p.Primary) + restOfLine

@@ -57,9 +57,11 @@ func Eventful() *Fake {
 				{Kind: fsm.EventOpened, MS: 1840},
 			}},
 		},
-		fsm.HistoryEntry{Index: 13, At: at,
+		fsm.HistoryEntry{
+			Index: 13, At: at,
 			Kind: fsm.EventOperationPlanned, Operation: fsm.Switchover, By: fsm.UserAuthor("anna"),
-			Time: time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC)})
+			Time: time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC),
+		})
 	f.OnCitus = func(fsm.NodeID, string, citusops.Request) ([]citusops.Answer, error) {
 		row := citus.NodeRow{NodeID: 2, Group: 1, Role: "primary", Addr: "10.0.0.4:5432", Active: true}
 		return []citusops.Answer{{Status: &citus.DatabaseStatus{

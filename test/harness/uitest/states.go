@@ -151,9 +151,11 @@ func (c *Cluster) build() {
 	c.Elect("work1-2")
 	c.Apply(fsm.RecordTiming{Group: 1, Epoch: c.State.Groups[1].Epoch, Timing: fsm.Timing{Steps: []fsm.TimedEvent{
 		{Kind: fsm.EventLastKeepalive, Node: "work1-1"},
-		{MS: 1020,
+		{
+			MS:   1020,
 			Kind: fsm.EventRevoked, Rule: "C130", Class: decide.ClassHolderDead,
-			Reason: fsm.Quote("work1-1 has been silent for 1s")},
+			Reason: fsm.Quote("work1-1 has been silent for 1s"),
+		},
 		{MS: 1065, Kind: fsm.EventGranted, Node: "work1-2", Reason: fsm.Quote("it has every commit")},
 		{MS: 1610, Kind: fsm.EventPromoted, Node: "work1-2", Parent: 2, Timeline: 3, LSN: 64 << 20},
 		{MS: 1840, Kind: fsm.EventOpened, Node: "work1-2", Cause: fsm.CauseFirstCommit},
