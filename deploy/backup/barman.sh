@@ -111,12 +111,13 @@ segments() {
 }
 
 verify() {
-  local id ids message wals unchecked=''
+  local id ids message wals catalog unchecked=''
   local damage='checksum mismatch|in the manifest|could not parse backup manifest'
   check_repository
   # Barman stores no checksums of WAL files, but its catalog has their sizes.
   wals=$(setting wals_directory)
-  remote "cat $wals/xlog.db && find $wals -type f -printf '%f %s\n'" |
+  catalog=$(setting xlogdb_directory wals_directory) # The catalog's name and place depend on Barman's version.
+  remote "find $catalog -maxdepth 1 -name '*xlog.db' -exec cat {} + && find $wals -type f -printf '%f %s\n'" |
     awk 'NF > 2 { size[$1] = $2 }
       NF == 2 && $1 in size && size[$1] != $2 { print $1 " has " $2 " bytes instead of " size[$1] }'
   ids=$(describe_backups | jq -r .backup_id)
