@@ -57,6 +57,8 @@ type Config struct {
 	CheckDisks func(writes bool) []fsm.Disk
 	// ProbeAsClient uses one database of a primary as an application would. If it is nil, no client probe runs.
 	ProbeAsClient health.ClientProbeFunc
+	// AwaitReadersLeft waits until the proxies have moved their sessions away from this standby. It may be nil.
+	AwaitReadersLeft func(context.Context)
 
 	// The remaining fields are optional. None of the functions may block.
 	Jobs        *jobwatch.Tracker

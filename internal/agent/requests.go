@@ -81,7 +81,12 @@ func (a *Agent) Restart(ctx context.Context) error {
 			return job{}, errors.New("PostgreSQL is not running on this node")
 		}
 		a.callbacks.isRestartRequested = true
-		return job{fsm.StateRestarting, priorityRoutine, noTimeout, a.stopper.stopAfterHook}, nil
+		return job{fsm.StateRestarting, priorityRoutine, noTimeout, func(ctx context.Context) error {
+			if a.cfg.AwaitReadersLeft != nil { // The proxies react to the job's state.
+				a.cfg.AwaitReadersLeft(ctx)
+			}
+			return a.stopper.stopAfterHook(ctx)
+		}}, nil
 	})
 }
 

@@ -422,6 +422,8 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		Promoter: &citusjob.AddressInvalidator{
 			Promoter: pg.Promoter, Self: e.Self.NodeID, State: e.State, PG: n.pg,
 		},
+		AwaitReadersLeft: func(ctx context.Context) { switchover.AwaitReadersLeft(ctx, e, e.Self.NodeID) },
+
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
 		Hooks:        hookRunner,
 		Log:          e.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.ResetWatchdog, AfterReload: reloaded,

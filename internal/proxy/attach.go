@@ -152,7 +152,7 @@ func (v *clientConn) forwardStartup(s *assignment, server *net.TCPConn, waitDead
 			return fmt.Errorf("could not send the startup packet to the server: %w", err)
 		}
 		switch v.packet.packetKind {
-		case wantTLS, wantStatus: // The server refuses a status request that follows another packet.
+		case wantTLS, wantStatus, wantGateway, wantResume: // The server refuses Matriarch's own requests.
 			return nil
 		case wantSession:
 			a, err := readResponse(server)

@@ -184,3 +184,10 @@ func (r *balancer) serverStats() []ServerStats {
 	}
 	return out
 }
+
+// awaitChange returns a channel that is closed when the targets change.
+func (r *balancer) awaitChange() <-chan struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.changed
+}

@@ -158,8 +158,7 @@ func (l *listener) sendCancel(ctx context.Context, address string, key []byte, o
 		defer cancel()
 		defer onSettled()
 		defer server.Close()
-		header := binary.BigEndian.AppendUint32(nil, uint32(packetHeaderLen+len(key)))
-		if _, err := server.Write(append(binary.BigEndian.AppendUint32(header, codeCancel), key...)); err == nil {
+		if _, err := server.Write(newPacket(codeCancel, key)); err == nil {
 			_, _ = io.CopyN(io.Discard, server, 1) // Wait until PostgreSQL closes the connection.
 		}
 	}()

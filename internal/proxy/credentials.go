@@ -12,11 +12,12 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/proxy/login"
 	"matriarch/internal/util/tlspolicy"
+	"matriarch/transport/pki"
 )
 
 // MoveSource supplies what the listeners with MovesSessions need.
 type MoveSource interface {
-	// Certificates returns nil if sessions must pass through instead.
+	// Certificates returns nil if all sessions must pass through instead.
 	Certificates(context.Context) *Certificates
 	// FetchVerifier returns a random verifier if the role has none with that salt.
 	FetchVerifier(context.Context, VerifierRequest) (login.Verifier, error)
@@ -37,20 +38,33 @@ type Certificates struct {
 	server      tls.Certificate
 	cas         *x509.CertPool
 	revocations *tlspolicy.Revocations // nil if no list applies to the servers
+	// withCAs is the server's certificate followed by the CAs, of which a gateway knows only fingerprints.
+	withCAs tls.Certificate
+	caKeys  []string // see PortStatus.CAKeys
+
+	isOnlyForGateways bool
 }
 
 // CertificateFiles is the PEM form of Certificates.
 type CertificateFiles struct {
 	Cert, Key, CAs string
 	CRLs           string `json:",omitempty"`
+	// IsOnlyForGateways means that the sessions of all clients but verifying gateways must pass through.
+	IsOnlyForGateways bool `json:",omitempty"`
 }
 
 // Parse decodes the files.
 func (f CertificateFiles) Parse() (*Certificates, error) {
 	pair, err := tls.X509KeyPair([]byte(f.Cert), []byte(f.Key))
-	c := &Certificates{server: pair, cas: x509.NewCertPool()}
-	if err != nil || !c.cas.AppendCertsFromPEM([]byte(f.CAs)) {
+	cas := tlspolicy.FindCertificates([]byte(f.CAs))
+	if err != nil || len(cas) == 0 {
 		return nil, errors.Join(errors.New("invalid certificate files"), err)
+	}
+	c := &Certificates{server: pair, withCAs: pair, cas: x509.NewCertPool(), isOnlyForGateways: f.IsOnlyForGateways}
+	for _, ca := range cas {
+		c.cas.AddCert(ca)
+		c.withCAs.Certificate = append(c.withCAs.Certificate, ca.Raw)
+		c.caKeys = append(c.caKeys, FingerprintKey(ca))
 	}
 	if f.CRLs != "" {
 		c.revocations, err = tlspolicy.ParseRevocations([]byte(f.CAs), []byte(f.CRLs))
@@ -61,12 +75,18 @@ func (f CertificateFiles) Parse() (*Certificates, error) {
 	return c, nil
 }
 
+// FingerprintKey identifies a CA by its public key, which stays the same when its certificate is extended.
+func FingerprintKey(ca *x509.Certificate) string {
+	return pki.FingerprintDER(ca.RawSubjectPublicKeyInfo)
+}
+
 // alpnProtocol must be negotiated in a TLS handshake that comes without an SSLRequest.
 const alpnProtocol = "postgresql"
 
-func (c *Certificates) buildConfigForClients() *tls.Config {
+// BuildConfigForClients returns the TLS configuration of a port for PostgreSQL's clients.
+func BuildConfigForClients(certificate tls.Certificate) *tls.Config {
 	return tlspolicy.Restrict(&tls.Config{
-		Certificates: []tls.Certificate{c.server}, NextProtos: []string{alpnProtocol},
+		Certificates: []tls.Certificate{certificate}, NextProtos: []string{alpnProtocol},
 		SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true,
 	})
 }

@@ -7,7 +7,8 @@
 //
 // Package gateway runs on an application's host, and chooses among the proxies by their PortStatus.
 //
-// A listener with MovesSessions terminates TLS, and uses the packages login and session. The following paragraphs
+// A listener with MovesSessions terminates TLS, and uses the packages login and session. It hands the session of a
+// verifying gateway back to that gateway when it should continue elsewhere (handoff.go). The following paragraphs
 // describe the sessions that pass through instead.
 //
 // A session has three phases. First, the proxy reads the client's startup packets, up to the first encrypted byte or

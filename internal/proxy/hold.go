@@ -43,6 +43,8 @@ const (
 	Release    HoldAction = "release"
 	Inspect    HoldAction = "inspect"    // List the sessions that could not move.
 	ListEnded  HoldAction = "list_ended" // List the sessions that an operation has ended.
+	// CountReaders counts as busy the sessions that the port for standbys has on the server Candidate, and can move.
+	CountReaders HoldAction = "count_readers"
 )
 
 // HoldRequest concerns the sessions of one group's primary. A hold ends by itself when its operation is rolled back.
@@ -237,7 +239,11 @@ func listUnparked(sessions []*movableConn, transactionLimit time.Duration) (r Ho
 // Hold carries out a request of the Raft leader, or of a dry run.
 func (p *Proxy) Hold(ctx context.Context, r HoldRequest) (HoldResult, error) {
 	for _, l := range p.listeners {
-		if l.Kind == Primary && r.Group == 0 || l.Kind == Worker && r.Group != 0 {
+		switch {
+		case r.Action == CountReaders && l.Kind == Standby:
+			return HoldResult{Busy: len(l.holds.listSessions(targetKey{node: r.Candidate}))}, nil
+		case r.Action == CountReaders:
+		case l.Kind == Primary && r.Group == 0 || l.Kind == Worker && r.Group != 0:
 			return l.hold(ctx, r)
 		}
 	}

@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -12,11 +11,13 @@ import (
 	"os"
 	"runtime/debug"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/proxy/login"
+	"matriarch/internal/proxy/session"
 	"matriarch/internal/util/limit"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/tcpalive"
@@ -34,19 +35,22 @@ const (
 type listener struct {
 	Listener
 
-	tcp      *net.TCPListener
-	source   Source
-	dialer   func(ctx context.Context, network, addr string) (net.Conn, error)
-	log      *slog.Logger
-	balancer *balancer
-	clients  *clientCounter
-	policies *policyCache
-	cancels  limit.Semaphores // limits concurrent cancel requests, by server address
-	count    counters
-	stopping context.Context // ends when the node begins to stop
+	tcp         *net.TCPListener
+	source      Source
+	dialer      func(ctx context.Context, network, addr string) (net.Conn, error)
+	log         *slog.Logger
+	balancer    *balancer
+	clients     *clientCounter
+	policies    *policyCache
+	cancels     limit.Semaphores // limits concurrent cancel requests, by server address
+	count       counters
+	stopping    context.Context // ends when the node begins to stop
+	watchers    limit.Conns     // the connections on which gateways get the status
+	isAccepting atomic.Bool
 
 	moveSource  MoveSource
 	holds       *holds
+	handoffs    *session.Hold
 	verifiers   verifierCache
 	cancellable sync.Map // see acceptCancels
 }
@@ -56,9 +60,13 @@ type listener struct {
 func (l *listener) run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	defer l.isAccepting.Store(false)
+	l.handoffs = session.NewHold(ctx, "", l.CustomParameters)
+	l.handoffs.Detaches, l.handoffs.KeepsPosition = true, l.Kind == Standby
 	var pause time.Duration
 	for {
 		conn, err := l.tcp.AcceptTCP()
+		l.isAccepting.Store(err == nil)
 		switch {
 		case ctx.Err() != nil:
 			if err == nil {
@@ -97,7 +105,7 @@ func (l *listener) serve(ctx context.Context, conn *net.TCPConn, overLimit bool)
 	v := &clientConn{
 		l: l, ctx: ctx, client: conn, stream: conn, clientAddr: conn.RemoteAddr().(*net.TCPAddr).AddrPort(),
 	}
-	defer closeGracefully(conn)
+	defer CloseGracefully(conn)
 	defer l.recoverFromPanic()
 	err := tcpalive.Watch(conn, tcpalive.DefaultTimeout)
 	if err == nil {
@@ -153,23 +161,23 @@ func (v *clientConn) run(overLimit bool) error {
 		return v.client.Close()
 	}
 	err := v.readNextPacket()
-	if v.packet.packetKind == wantStatus {
-		return json.NewEncoder(v.client).Encode(v.l.readStatus(overLimit || excess > 0))
+	var movable *movableConn
+	if err == nil && v.packet.packetKind == wantGateway {
+		movable, err = v.acceptGateway()
+	}
+	if err == nil && v.packet.packetKind == wantStatus {
+		return v.reportStatus(movable != nil)
 	}
 	v.l.count.accepted.Add(1)
+	if err == nil && movable == nil {
+		movable, err = v.acceptMovable()
+	}
 	if err != nil {
 		return v.countStartupFailure(err)
 	}
 	serve := v.passThrough
-	if v.l.MovesSessions && v.packet.packetKind != wantCancel && !v.packet.asksForGSS() &&
-		!v.l.policies.restrictsTLS(v.l.balancer.listTargets()) {
-		if certificates := v.l.moveSource.Certificates(v.ctx); certificates != nil {
-			movable := &movableConn{clientConn: v, certificates: certificates}
-			if err := movable.acceptTLS(); err != nil {
-				return v.countStartupFailure(err)
-			}
-			serve = movable.run
-		}
+	if movable != nil {
+		serve = movable.run
 	}
 	switch {
 	case v.packet.packetKind == wantCancel:
@@ -185,6 +193,22 @@ func (v *clientConn) run(overLimit bool) error {
 			"Increase proxy.max_per_client, or use a connection pool.")
 	}
 	return serve()
+}
+
+// acceptMovable terminates the client's TLS, if it has any. It returns nil if the session must pass through.
+func (v *clientConn) acceptMovable() (*movableConn, error) {
+	switch {
+	case v.packet.packetKind == wantResume:
+		return nil, errMalformed
+	case !v.l.MovesSessions || v.packet.packetKind == wantCancel || v.packet.asksForGSS() ||
+		v.l.policies.restrictsTLS(v.l.balancer.listTargets()):
+		return nil, nil
+	}
+	c := &movableConn{clientConn: v, certificates: v.l.moveSource.Certificates(v.ctx)}
+	if c.certificates == nil || c.certificates.isOnlyForGateways {
+		return nil, nil
+	}
+	return c, c.openStream(BuildConfigForClients(c.certificates.server))
 }
 
 const noServerHint = "Try again. Run 'matriarch status' to see why no server is available."
@@ -220,7 +244,7 @@ func (v *clientConn) passThrough() error {
 	if errors.Is(err, errRoleLost) {
 		v.l.count.roleLost.Add(1)
 	}
-	closeGracefully(v.client, server)
+	CloseGracefully(v.client, server)
 	return err
 }
 
@@ -257,7 +281,7 @@ func (v *clientConn) refuse(reason Reason, sqlState, message, hint string) error
 			v.l.count.addRefusal(reason)
 			_, err := v.stream.Write(errorResponse(sqlState, message, hint))
 			return err
-		case wantTLS, wantStatus:
+		case wantTLS, wantStatus, wantGateway, wantResume:
 			v.l.count.addRefusal(reason)
 			return nil
 		case wantEncryption:
@@ -296,6 +320,13 @@ func (c *clientCounter) add(a netip.Addr) (excess int) {
 		return 0
 	}
 	return max(0, c.n[a]-c.max)
+}
+
+// isFull reports whether another connection from the address would exceed its limit.
+func (c *clientCounter) isFull(a netip.Addr) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.max > 0 && c.n[a] >= c.max
 }
 
 func (c *clientCounter) remove(a netip.Addr) {

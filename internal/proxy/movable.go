@@ -1,13 +1,11 @@
 package proxy
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"sync/atomic"
 	"time"
@@ -24,24 +22,25 @@ import (
 // movableConn is a client whose TLS ends at the proxy, so that its session can move. It implements session.Route.
 type movableConn struct {
 	*clientConn
-	certificates *Certificates // as they were when the client connected
-	usesTLS      bool
-	tlsVersion   uint16
-	startup      startupParameters
-	session      *session.Session
-	credential   *login.Credential
-	assigned     *assignment
+	certificates  *Certificates // as they were when the client connected
+	isFromGateway bool          // The client is behind a verifying gateway, so its session can be handed off.
+	resumption    *resumption   // nil unless another proxy has handed the session off
+	usesTLS       bool
+	tlsVersion    uint16
+	startup       startupParameters
+	session       *session.Session
+	credential    *login.Credential
+	assigned      *assignment
 }
 
-// countingConn counts a client's bytes. It first returns the bytes that were read ahead.
+// countingConn counts a client's bytes.
 type countingConn struct {
 	net.Conn
-	in            io.Reader
 	read, written *atomic.Uint64
 }
 
 func (c countingConn) Read(p []byte) (int, error) {
-	n, err := c.in.Read(p)
+	n, err := c.Conn.Read(p)
 	c.read.Add(uint64(n))
 	return n, err
 }
@@ -52,31 +51,24 @@ func (c countingConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// acceptTLS completes the handshake that the client has asked for, if any, and reads the packet that follows.
-func (c *movableConn) acceptTLS() (err error) {
-	raw, isDirect := newRawConn(c.client), c.packet.packetKind == wantTLS
-	counted := countingConn{raw, raw, &c.l.count.toServer, &c.l.count.toClient}
-	c.stream = counted
+// openStream completes the TLS handshake that the client has asked for, if any, and reads the packet that follows.
+func (c *movableConn) openStream(config *tls.Config) error {
+	c.stream = countingConn{newRawConn(c.client), &c.l.count.toServer, &c.l.count.toClient}
 	if c.packet.packetKind == wantSession {
 		return nil
 	}
-	if isDirect {
-		counted.in = io.MultiReader(bytes.NewReader(c.packet.raw), raw)
-	} else if err := c.sendToClient([]byte{'S'}); err != nil {
-		return err
-	}
-	conn := tls.Server(counted, c.certificates.buildConfigForClients())
-	c.stream, c.usesTLS = conn, true
-	c.packet, err = readPacket(conn)
+	conn, next, err := acceptTLS(c.stream, c.packet, config)
 	if err != nil {
 		return err
 	}
-	c.tlsVersion = conn.ConnectionState().Version
-	if kind := c.packet.packetKind; kind != wantSession && kind != wantCancel ||
-		isDirect && conn.ConnectionState().NegotiatedProtocol != alpnProtocol {
-		return errMalformed
+	c.stream = conn
+	c.packet = next
+	c.usesTLS, c.tlsVersion = true, conn.ConnectionState().Version
+	switch kind := next.packetKind; {
+	case kind == wantSession, kind == wantCancel, c.isFromGateway && (kind == wantStatus || kind == wantResume):
+		return nil
 	}
-	return nil
+	return errMalformed
 }
 
 // run logs the client in, and relays its session.
@@ -84,6 +76,9 @@ func (c *movableConn) run() (err error) {
 	c.startup, err = parseStartup(c.packet.raw)
 	if err != nil {
 		return c.countStartupFailure(err)
+	}
+	if c.resumption != nil && c.l.stopping.Err() != nil {
+		return c.refuse(RefusedNoServer, stateCannotConnectNow, "the proxy's node is stopping", "")
 	}
 	c.session = session.New(c.stream, c.startup.user, c.startup.database)
 	defer c.l.holds.unregister(c)
@@ -105,18 +100,27 @@ func (c *movableConn) run() (err error) {
 	if err != nil && !errors.Is(err, login.ErrOtherMethod) {
 		return c.reportLoginFailure(err)
 	}
+	// A session that cannot move relays the rest of another method's login.
+	err = c.relay(server, err == nil && !c.startup.isReplication)
+	if errors.Is(err, session.ErrDetached) {
+		return c.sendHandoff()
+	}
+	return err
+}
+
+// relay relays a session until it ends or is detached.
+func (c *movableConn) relay(server *login.Server, canMove bool) error {
+	defer c.l.holds.unregister(c)
 	c.l.count.active.Add(1)
 	defer c.l.count.active.Add(-1)
 	var repeatsLogin session.Route
-	if err != nil || c.startup.isReplication { // The session cannot move. It relays the rest of another method's login.
+	if !canMove {
 		c.l.holds.unregister(c)
 		c.session.SetHold(nil)
 		c.assigned.markAsPassingThrough(c.clientAddr, server)
 	} else {
 		repeatsLogin = c
 		c.assigned.describe.Store(func() SessionInfo { return c.describe(c.session.Status()) })
-		defer c.dismissAfter(c.l.stopping, "The proxy's node is stopping. Connect again.")()
-		defer c.dismissAfter(c.assigned.unwanted, "Another server takes this port's sessions now. Connect again.")()
 	}
 	if hidesWarnings.Match(c.packet.raw) {
 		c.session.AssumeHiddenWarnings()
@@ -124,7 +128,16 @@ func (c *movableConn) run() (err error) {
 	defer c.l.acceptCancels(c.session, repeatsLogin)()
 	first := c.describeServer()
 	first.Conn = server
-	err = c.session.Run(c.ctx, first, c)
+	if c.resumption != nil {
+		if err := c.resume(first); err != nil {
+			return c.reportLoginFailure(err)
+		}
+	}
+	if canMove {
+		defer c.leaveAfter(c.l.stopping, "The proxy's node is stopping. Connect again.")()
+		defer c.leaveAfter(c.assigned.unwanted, "Another server takes this port's sessions now. Connect again.")()
+	}
+	err := c.session.Run(c.ctx, first, c)
 	status := c.session.Status()
 	if status.LoginFailure != nil {
 		c.logRefusal(status.LoginFailure)
@@ -147,15 +160,13 @@ func (c *movableConn) describeServer() session.Server {
 	return session.Server{Address: t.Addr, Lifetime: c.assigned.ctx, Agent: agent, HasWorkers: t.HasWorkers}
 }
 
-// dismissAfter makes the session end between two transactions once trigger has ended, unless stop is called before.
-func (c *movableConn) dismissAfter(trigger context.Context, detail string) (stop func() bool) {
-	return context.AfterFunc(trigger, func() { c.session.Dismiss(c.ctx, detail) })
-}
-
 // tryServer sends the startup packet to a server. If the server's sessions are held, it first waits for the outcome.
 func (c *movableConn) tryServer(s *assignment, waitDeadline time.Time) (server *login.Server, err error) {
 	ctx, cancel := context.WithDeadline(s.ctx, c.attemptDeadline(waitDeadline))
 	defer cancel()
+	if err := c.resumption.checkServer(s.Target); err != nil {
+		return nil, err
+	}
 	if h := c.l.holds.register(c, s.key()); h != nil && h.Operation != "" {
 		c.l.holds.unregister(c)
 		select {
@@ -182,8 +193,11 @@ func (c *movableConn) startLogin(ctx context.Context, address string) (*login.Se
 		return nil, err
 	}
 	if c.usesTLS && policy.RestrictsTLS {
-		return nil, login.Refusal{Message: errorResponse(stateInvalidAuthorization, RestrictedTLSReason,
-			"Connect again. The proxy now passes TLS through.")}
+		hint := "Connect again. The proxy now passes TLS through."
+		if c.isFromGateway {
+			hint = "Run the gateway without --ca, so that TLS reaches from the application to PostgreSQL."
+		}
+		return nil, login.Refusal{Message: errorResponse(stateInvalidAuthorization, RestrictedTLSReason, hint)}
 	}
 	var config *tls.Config
 	encryption := access.Unencrypted
@@ -232,7 +246,11 @@ func (c *movableConn) logIn(server *login.Server) (err error) {
 		request := VerifierRequest{Node: c.assigned.Node, Role: []byte(c.startup.user), Salt: salt}
 		return c.l.verifiers.find(ctx, c.l.moveSource, request, matchesProof)
 	}
-	if c.usesTLS {
+	if c.resumption != nil {
+		c.credential, err = client.Redeem(server, c.resumption.Ticket, time.Now())
+		return err
+	}
+	if c.usesTLS && !c.isFromGateway { // A gateway's client cannot bind its login to this connection.
 		client.Certificate = c.certificates.server.Leaf
 	}
 	c.credential, err = client.LogIn(server)
@@ -249,6 +267,8 @@ func (c *movableConn) reportLoginFailure(err error) error {
 	case isRefused:
 		c.logRefusal(refusal.AsError())
 		_, _ = c.stream.Write(refusal.Message)
+	case c.resumption != nil:
+		_ = wire.Write(c.stream, wire.NewFatal(stateConnectionFailure, err.Error(), ""))
 	default:
 		_ = wire.Write(c.stream, wire.NewFatal(stateConnectionFailure, "the proxy could not complete the login", ""))
 	}
@@ -294,6 +314,7 @@ func (c *movableConn) AwaitSuccessor(ctx context.Context, operation string) (ses
 	next.describe.Store(old.describe.Load())
 	c.assigned = next
 	c.l.holds.register(c, next.key())
+	c.followPrimary(next)
 	return c.describeServer(), nil
 }
 

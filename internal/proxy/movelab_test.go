@@ -34,6 +34,7 @@ type moveLab struct {
 	target        Target
 	proxyLog      *os.File
 	certificates  atomic.Pointer[Certificates]
+	caPEM         []byte
 	isStopping    atomic.Bool
 	agentFault    atomic.Pointer[session.Answer] // replaces every answer of the agent
 	questions     atomic.Int32
@@ -63,6 +64,7 @@ func startMoveLab(t *testing.T, setup string, standbyIPs ...string) *moveLab {
 	certificates, err := CertificateFiles{Cert: string(cert), Key: string(key), CAs: string(ca.CertPEM())}.Parse()
 	l.must(err)
 	l.certificates.Store(certificates)
+	l.caPEM = ca.CertPEM()
 	for name, content := range map[string][]byte{
 		"server.crt": cert, "server.key": key, "ca.crt": ca.CertPEM(), "pg_hba.conf": []byte(labAccessRules),
 	} {

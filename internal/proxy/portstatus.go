@@ -1,12 +1,25 @@
 package proxy
 
 import (
-	"encoding/binary"
+	"bufio"
+	"cmp"
+	"crypto/tls"
 	"encoding/json"
 	"io"
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/limit"
+	"matriarch/internal/util/poll"
+	"matriarch/internal/util/tcpalive"
+)
+
+const (
+	// statusInterval is the longest time between two statuses. It is shorter than the interval in which a gateway
+	// expects one. All connections of a port get theirs at the same instant, so they share one wakeup.
+	statusInterval = 200 * time.Millisecond
+	// maxWatchers limits the connections that get the status. A gateway that is displaced connects again.
+	maxWatchers = 2000
 )
 
 // PortStatus is what a port of the proxy reports to a gateway, which needs no login for that (decision 131). Gateways
@@ -18,6 +31,10 @@ type PortStatus struct {
 	IsFull     bool   `json:"is_full,omitempty"` // A limit on connections would refuse this client a session.
 	// ToleratedSilence is the cluster's setting tolerated_silence.
 	ToleratedSilence time.Duration `json:"tolerated_silence,omitempty"`
+	// HasRetransmitted means that this connection has lost a packet since the previous status.
+	HasRetransmitted bool `json:"has_retransmitted,omitempty"`
+	// CAKeys has the FingerprintKey of each CA that the node trusts, so that a verifying gateway follows a rotation.
+	CAKeys []string `json:"ca_keys,omitempty"`
 
 	// The following fields are set only while the node knows a primary, and never by the port for workers. The port for
 	// standbys sets only Epoch, because its sessions survive a failover.
@@ -26,15 +43,62 @@ type PortStatus struct {
 	IsAfterFailover bool      `json:"is_after_failover,omitempty"` // No session has survived from an earlier epoch.
 }
 
-// RequestStatus asks the port at the other end of a new connection for its status.
-func RequestStatus(conn io.ReadWriter) (status PortStatus, err error) {
-	const maxStatusLen = 4 << 10
-	request := binary.BigEndian.AppendUint32(nil, packetHeaderLen)
-	if _, err := conn.Write(binary.BigEndian.AppendUint32(request, codeStatus)); err != nil {
-		return status, err
+// WatchStatus asks the port at the other end of a new connection for its status. It calls onStatus for each one, until
+// the connection fails. A proxy of 0.3.0 sends only one.
+func WatchStatus(conn io.ReadWriter, onStatus func(PortStatus)) error {
+	if _, err := conn.Write(newPacket(codeStatus, nil)); err != nil {
+		return err
 	}
-	err = json.NewDecoder(io.LimitReader(conn, maxStatusLen)).Decode(&status)
-	return status, err
+	lines := bufio.NewScanner(conn)
+	for lines.Scan() {
+		var status PortStatus
+		if err := json.Unmarshal(lines.Bytes(), &status); err != nil {
+			return err
+		}
+		onStatus(status)
+	}
+	return cmp.Or(lines.Err(), io.EOF)
+}
+
+// reportStatus sends the port's status until the connection fails, or the port stops accepting clients. The connection
+// does not count against the limits for sessions meanwhile.
+func (v *clientConn) reportStatus(isVerified bool) error {
+	l, address := v.l, v.clientAddr.Addr()
+	l.count.open.Add(-1)
+	defer l.count.open.Add(1)
+	l.clients.remove(address)
+	defer l.clients.add(address)
+	l.watchers.Add(limit.ClientKey(v.clientAddr.String()), v.client, maxWatchers, maxWatchers)
+	defer l.watchers.Remove(v.client)
+	var out io.Writer = newRawConn(v.client)
+	if encrypted, ok := v.stream.(*tls.Conn); ok {
+		out = encrypted
+	}
+	encoder, retransmissions := json.NewEncoder(out), uint32(0)
+	for {
+		status := l.readStatus(int(l.count.open.Load()) >= l.MaxConns || l.clients.isFull(address))
+		if isVerified {
+			status.CAKeys = cmp.Or(l.moveSource.Certificates(v.ctx), new(Certificates)).caKeys
+		}
+		total := tcpalive.CountRetransmissions(v.client)
+		status.HasRetransmitted, retransmissions = total > retransmissions, total
+		setDeadline(v.ctx, v.client, time.Now().Add(l.StartupTimeout))
+		if err := encoder.Encode(status); err != nil {
+			return err
+		}
+		var stopping <-chan struct{}
+		if !status.IsStopping {
+			stopping = l.stopping.Done()
+		}
+		select {
+		case <-stopping:
+		case <-time.After(poll.UntilMultiple(statusInterval)):
+		case <-l.balancer.awaitChange():
+		}
+		if !l.isAccepting.Load() {
+			return nil
+		}
+	}
 }
 
 func (l *listener) readStatus(isFull bool) PortStatus {

@@ -1,11 +1,46 @@
 package proxy
 
 import (
+	"io"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 )
+
+// requestStatus returns the first status on a connection, and closes it.
+func requestStatus(conn io.ReadWriteCloser) (first PortStatus, err error) {
+	statuses := make(chan PortStatus, 1)
+	go func() {
+		defer close(statuses)
+		_ = WatchStatus(conn, func(status PortStatus) { _ = conn.Close(); statuses <- status })
+	}()
+	first, hasStatus := <-statuses
+	if !hasStatus {
+		return first, io.ErrUnexpectedEOF
+	}
+	return first, nil
+}
+
+func TestWatcherGetsChangesAndTakesNoSlot(t *testing.T) {
+	src := newSource()
+	p := start(t, src, Listener{Kind: Primary, MaxConns: 1})
+	watch := dial(t, p, 0)
+	var session string
+	err := WatchStatus(watch, func(status PortStatus) {
+		switch {
+		case !status.CanServe:
+			src.set(Primary, newBackend(t, "a").target(1))
+		case session == "":
+			require.False(t, status.IsFull)
+			session = dial(t, p, 0).session()
+		case status.IsFull:
+			p.Retire()
+		}
+	})
+	require.Equal(t, "a", session)
+	require.ErrorIs(t, err, io.EOF, "a retired proxy ends the watch, so that the gateway finds its successor")
+}
 
 func TestPortStatus(t *testing.T) {
 	src := newSource()
@@ -13,7 +48,7 @@ func TestPortStatus(t *testing.T) {
 	want := PortStatus{ClusterID: "cluster", ToleratedSilence: 2 * time.Second}
 	expect := func(when string) {
 		t.Helper()
-		got, err := RequestStatus(dial(t, p, 0))
+		got, err := requestStatus(dial(t, p, 0))
 		require.NoError(t, err, when)
 		require.Equal(t, want, got, when)
 	}
@@ -44,7 +79,7 @@ func TestStandbyPortReportsThePrimarysEpoch(t *testing.T) {
 	primary := newBackend(t, "a").target(7)
 	primary.IsLocal = true
 	src.set(Primary, primary)
-	status, err := RequestStatus(dial(t, start(t, src, Listener{Kind: Standby}), 0))
+	status, err := requestStatus(dial(t, start(t, src, Listener{Kind: Standby}), 0))
 	require.NoError(t, err)
 	require.Equal(t, primary.Epoch, status.Epoch)
 	require.False(t, status.IsAfterFailover, "a gateway would end the readers of a node that learns of a failover late")
@@ -57,7 +92,7 @@ func TestFullPortStillReportsItsStatus(t *testing.T) {
 	src.set(Primary, newBackend(t, "a").target(1))
 	p := start(t, src, Listener{Kind: Primary, MaxConns: 1})
 	require.Equal(t, "a", dial(t, p, 0).session())
-	status, err := RequestStatus(dial(t, p, 0))
+	status, err := requestStatus(dial(t, p, 0))
 	require.NoError(t, err)
 	require.True(t, status.IsFull && status.CanServe, "%+v", status)
 }

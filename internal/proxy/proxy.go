@@ -53,12 +53,13 @@ type Target struct {
 	// Draining means that the server keeps its sessions but gets no new sessions. A server drains when it is about to
 	// stop, lags too far behind, or has the tag noloadbalance.
 	Draining bool
-	// IsLastResort means that the server gets new sessions only if no other server accepts them. Its sessions end
+	// IsLastResort means that the server gets new sessions only if no other server accepts them. Its sessions leave
 	// between two transactions once a better server is listed, unless they pass through.
 	IsLastResort bool
 
+	Group fsm.GroupID
+
 	// The following fields are set only for a primary.
-	Group      fsm.GroupID
 	Operation  string // the ID of the group's running switchover or restart
 	PromotedBy string // the ID of the switchover or restart that has promoted the server; empty after a failover
 	IsOpening  bool   // The server may still be read-only.
@@ -217,8 +218,8 @@ func (c Listener) OpenPort() (*os.File, error) {
 	return os.NewFile(uintptr(fd), c.Addr), nil
 }
 
-// Drain makes gateways choose another node, and ends each session between two transactions. A session that passes
-// through continues, because the proxy cannot see its transactions.
+// Drain makes gateways choose another node, and hands off or ends each session between two transactions. A session that
+// passes through continues, because the proxy cannot see its transactions.
 func (p *Proxy) Drain() { p.beginStop() }
 
 // Retire closes the ports. Run returns when the last session has ended.

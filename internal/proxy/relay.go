@@ -25,7 +25,7 @@ func Relay(ctx context.Context, client, server *net.TCPConn, received *atomic.Ui
 		_ = server.SetLinger(0) // A host that returns must not receive a statement that the client has given up.
 	}
 	_ = server.Close()
-	closeGracefully(client)
+	CloseGracefully(client)
 }
 
 // relaySession copies data between client and server until the session ends. A client that has shut down its sending
@@ -151,10 +151,10 @@ func watchHangup(ctx context.Context, client *net.TCPConn) (gone <-chan struct{}
 	}
 }
 
-// closeGracefully closes connections without losing sent data. It shuts down the sending side, and then discards
+// CloseGracefully closes connections without losing sent data. It shuts down the sending side, and then discards
 // incoming bytes for up to lingerTime. Closing a socket with unread bytes would make the kernel send a TCP reset, and
 // the peer could lose data that it has not read yet.
-func closeGracefully(conns ...*net.TCPConn) {
+func CloseGracefully(conns ...*net.TCPConn) {
 	var wg sync.WaitGroup
 	for _, c := range conns {
 		wg.Go(func() {

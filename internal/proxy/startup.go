@@ -1,11 +1,14 @@
 package proxy
 
 import (
+	"bytes"
 	"cmp"
+	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"regexp"
 	"slices"
 	"strings"
@@ -22,6 +25,8 @@ const (
 	wantCancel                       // a CancelRequest
 	wantTLS                          // a TLS handshake without an SSLRequest (sslnegotiation=direct)
 	wantStatus                       // a gateway's request for the PortStatus
+	wantGateway                      // a verifying gateway's request for TLS, which has no response
+	wantResume                       // the resumption of a session that another proxy has handed off
 )
 
 // packet is one startup packet, or the first bytes of a TLS handshake, as received.
@@ -34,7 +39,10 @@ const (
 	codeCancel = 80877102
 	codeSSL    = 80877103
 	codeGSS    = 80877104
-	codeStatus = 1234<<16 | 6433 // Matriarch's own, in the range that PostgreSQL reserves for special requests
+	// Matriarch's own codes are in the range that PostgreSQL reserves for special requests.
+	codeStatus  = 1234<<16 | 6433
+	codeGateway = 1234<<16 | 6434
+	codeResume  = 1234<<16 | 6435
 
 	packetHeaderLen = 8     // bytes of the length and the request code, both big-endian
 	maxPacketLen    = 10000 // PostgreSQL's MAX_STARTUP_PACKET_LENGTH
@@ -62,6 +70,10 @@ func readPacket(r io.Reader) (packet, error) {
 		p.packetKind, most = wantEncryption, packetHeaderLen
 	case codeStatus:
 		p.packetKind, most = wantStatus, packetHeaderLen
+	case codeGateway:
+		p.packetKind, most = wantGateway, packetHeaderLen
+	case codeResume:
+		p.packetKind = wantResume
 	case codeCancel:
 		p.packetKind = wantCancel
 		least = minCancelLen
@@ -75,6 +87,35 @@ func readPacket(r io.Reader) (packet, error) {
 		return packet{}, fmt.Errorf("could not read the startup packet: %w", err)
 	}
 	return p, nil
+}
+
+func newPacket(code uint32, body []byte) []byte {
+	length := binary.BigEndian.AppendUint32(nil, uint32(packetHeaderLen+len(body)))
+	return append(binary.BigEndian.AppendUint32(length, code), body...)
+}
+
+// replayingConn first returns the bytes that were read ahead.
+type replayingConn struct {
+	net.Conn
+	in io.Reader
+}
+
+func (c replayingConn) Read(p []byte) (int, error) { return c.in.Read(p) }
+
+// acceptTLS completes the handshake that a packet asks for or begins, and reads the packet that follows.
+func acceptTLS(conn net.Conn, request packet, config *tls.Config) (*tls.Conn, packet, error) {
+	isDirect := request.packetKind == wantTLS
+	if isDirect {
+		conn = replayingConn{conn, io.MultiReader(bytes.NewReader(request.raw), conn)}
+	} else if request.packetKind == wantEncryption {
+		_, _ = conn.Write([]byte{'S'}) // The handshake fails too.
+	}
+	encrypted := tls.Server(conn, config)
+	next, err := readPacket(encrypted)
+	if err == nil && isDirect && encrypted.ConnectionState().NegotiatedProtocol != alpnProtocol {
+		err = errMalformed
+	}
+	return encrypted, next, err
 }
 
 func (p packet) asksForGSS() bool { return binary.BigEndian.Uint32(p.raw[4:]) == codeGSS }
@@ -116,6 +157,7 @@ func parseStartup(raw []byte) (p startupParameters, _ error) {
 
 // The SQLSTATE codes that the proxy sends to clients or recognizes in a server's response.
 const (
+	stateAdminShutdown        = "57P01" // admin_shutdown
 	stateCannotConnectNow     = "57P03" // cannot_connect_now
 	stateConnectionFailure    = "08006" // connection_failure
 	stateTooManyConnections   = "53300" // too_many_connections

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/pgmanager"
 	"matriarch/transport/rpc"
 )
 
@@ -23,6 +24,12 @@ var WaitOpen = rpc.Declare(rpc.Call[fsm.Epoch, rpc.None]{
 var CopySlots = rpc.Declare(rpc.Call[fsm.Epoch, SlotCopies]{
 	Name: "copy_slots", Timeout: 2 * time.Second,
 	Purpose: "copy the primary's logical slots before a switchover", Allowed: rpc.DatabaseNode,
+})
+
+// AwaitLockHolders waits up to the given time for the sessions that work under an advisory lock, and lists those left.
+var AwaitLockHolders = rpc.Declare(rpc.Call[time.Duration, []pgmanager.LockHolder]{
+	Name: "await_lock_holders", Timeout: rpc.NoTimeout,
+	Purpose: "wait for sessions that work under an advisory lock", Allowed: rpc.DatabaseNode,
 })
 
 // SlotCopies is the answer to CopySlots.

@@ -12,7 +12,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/local/env"
 	"matriarch/internal/ops"
-	"matriarch/internal/proxy/session"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
@@ -74,7 +73,7 @@ func (h *Handover) drainClients(ctx context.Context) {
 	if !isPrimary {
 		h.RefuseReaders()
 	}
-	limit := session.DismissalGrace + e.State().Cluster.Settings.PauseLockTimeout
+	limit := getDrainLimit(e.State())
 	e.Log.Info("the node is stopping: waiting for its clients' transactions", "limit", fsm.FormatDuration(limit))
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -87,6 +86,9 @@ func (h *Handover) drainClients(ctx context.Context) {
 		defer close(drained)
 		if h.DrainProxy != nil {
 			h.DrainProxy(ctx)
+		}
+		if !isPrimary {
+			AwaitReadersLeft(ctx, e, e.Self.NodeID)
 		}
 		_ = poll.Until(ctx, poll.Interval, func() (bool, error) { // A server that does not answer has no clients.
 			isInUse, err := h.PG.Server.HasActiveClients(ctx)
@@ -111,6 +113,10 @@ func (h *Handover) trySwitchover(ctx context.Context) bool {
 	h.warnOfUnloggedTables(ctx)
 	began := time.Now()
 	err := h.whileAdvancing(ctx, func(ctx context.Context) error {
+		// A stop cannot be refused, so a migration gets as long as possible. An error leaves no holder to wait for.
+		if holders, _ := h.PG.Server.AwaitLockHolders(ctx, e.Config.Stop.HandoverTimeout/2); len(holders) > 0 {
+			e.Log.Warn("ending sessions that work under an advisory lock", "sessions", describeLockHolders(holders))
+		}
 		return h.retryWhileAborted(ctx, h.switchOver)
 	})
 	if err != nil {

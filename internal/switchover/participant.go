@@ -23,6 +23,7 @@ type participant struct{ pg *pgmanager.Instance }
 func HandleCalls(r *rpc.Router, pg *pgmanager.Instance, requestSlotCopies func(fsm.Epoch) ([]string, int64)) {
 	admin.Checkpoint.Handle(r, rpc.NoRequest(participant{pg}.checkpoint))
 	WaitReplay.Handle(r, participant{pg}.awaitPosition)
+	AwaitLockHolders.Handle(r, pg.Server.AwaitLockHolders)
 	CopySlots.Handle(r, func(_ context.Context, e fsm.Epoch) (copies SlotCopies, _ error) {
 		copies.Usable, copies.FetchedSegments = requestSlotCopies(e)
 		return copies, nil

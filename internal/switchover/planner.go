@@ -88,6 +88,9 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 			return "", err
 		}
 	}
+	if !g.Op.FromUnhealthy && !g.Op.Force {
+		AwaitReadersLeft(ctx, pl.Env, g.Lease.Holder)
+	}
 	began := time.Now()
 	if g.Op.ReplacesFailingPrimary() {
 		return to, pl.prepareServers(ctx, s, g, to)
@@ -101,6 +104,9 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 	}
 	if err == nil && g.Op.Kind == fsm.Switchover { // A consumer may have created a slot during the checkpoints.
 		err = pl.awaitSlotCopies(ctx, s, g, to)
+	}
+	if err == nil && !g.Op.Force { // This check comes last, so that hardly any lock is newer.
+		err = pl.checkLockHolders(ctx, s, g)
 	}
 	return to, err
 }
@@ -294,7 +300,7 @@ func (pl Planner) DryRun(ctx context.Context, q leader.SwitchoverCheck) (fsm.Nod
 	ctx, cancelChecks := limitIfRefused(ctx, err)
 	defer cancelChecks()
 	if !q.Force {
-		err = errlist.Join(err, pl.checkSlots(ctx, s, g), ops.CheckHost(s, to))
+		err = errlist.Join(err, pl.checkSlots(ctx, s, g), ops.CheckHost(s, to), pl.checkLockHolders(ctx, s, g))
 	}
 	return to, cmp.Or(errlist.Join(err, pl.previewPause(ctx, l.Term(), s, q)), ctx.Err())
 }

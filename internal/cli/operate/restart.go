@@ -80,8 +80,8 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 			return err
 		}
 	}
-	when, effect := "", "Sessions on a standby are terminated. Commits wait while no other synchronous standby is "+
-		"running."
+	when, effect := "", "Sessions on a standby are terminated, unless a gateway with --ca moves them. Commits wait "+
+		"while no other synchronous standby is running."
 	if !o.At.IsZero() {
 		when = ", at " + render.Time(o.At)
 	}
@@ -90,7 +90,7 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 		if g := st.State.Groups[n.Group]; g.Lease.Holder == n.ID {
 			effect = describeClientPause(st.State, g, fsm.Restart, o.Force)
 			f.Ops.WarnOfUnloggedRestart(c.Context, st, g.ID)
-			if f.DryRun && o.At.IsZero() {
+			if o.At.IsZero() {
 				query := proxy.SessionQuery{Group: g.ID}
 				unmovable = append(unmovable, f.Ops.FetchProxyReports(c.Context, st.State, query)...)
 			}

@@ -108,7 +108,12 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		likely, _ := decide.ChooseSwitchoverCandidate(st.State, g, o.Candidate, st.SinceKeepalive)
 		warnOfHost(f, st.State, cmp.Or(o.Candidate, likely))
 	}
-	if err := f.Ops.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {
+	question := switchoverQuestion(st, g, plan.Operation)
+	if o.At.IsZero() {
+		question += describeUnmovableSessions("Would end", f.Ops.FetchProxyReports(c.Context, st.State,
+			proxy.SessionQuery{Group: g.ID}))
+	}
+	if err := f.Ops.Confirm(question); err != nil {
 		return err
 	}
 	plan.OnStep = operationPrinter{f, st.State, fsm.Switchover}.printStep

@@ -1,8 +1,12 @@
 // Package gateway offers a cluster's proxies on a port of an application's own host (decision 131). Only that host can
 // notice a lost node for every driver.
 //
-// The gateway asks each node's proxy for its status four times a second, and sends new connections to one node that can
-// serve them. It copies bytes without interpreting them, and never decides which server is the primary.
+// Each node's proxy sends the gateway its status five times a second, and the gateway sends new connections to one node
+// that can serve them. It never decides which server is the primary.
+//
+// A verifying gateway knows the cluster's CA, and makes the TLS connections to the nodes itself (session.go). A proxy
+// can then hand a session off between two transactions, and the gateway takes it to another node. Without a CA, the
+// gateway copies bytes without interpreting them.
 //
 // It closes a node's sessions only while another node answers, and only in these cases:
 //   - The node's host has been silent for a second longer than the setting tolerated_silence.

@@ -33,7 +33,12 @@ type Config struct {
 	Hosts  []string // the names or IP addresses of the nodes
 	Ports  []Port
 	Listen []string // the local IP addresses; the default is the loopback addresses
-	Log    *slog.Logger
+	// CAs has fingerprints of the certificates or keys of the nodes' CAs. If there are any, the gateway verifies the
+	// nodes, and sessions can change their node. Otherwise it only copies bytes.
+	CAs []string
+	// AllowsPlainText lets the clients of a verifying gateway omit TLS also beyond loopback.
+	AllowsPlainText bool
+	Log             *slog.Logger
 }
 
 // Run forwards connections until ctx ends. It returns an error at once if it cannot open all its ports.
@@ -43,9 +48,18 @@ func Run(ctx context.Context, cfg Config) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	listeners := map[*net.TCPListener]*router{}
+	clientTLS, err := buildConfigForClients()
+	if err != nil {
+		return err
+	}
 	var routers []*router
 	for _, port := range cfg.Ports {
 		r := newRouter(ctx, port, cfg.Log)
+		if len(cfg.CAs) > 0 && !port.IsWebPage {
+			r.trust = newTrust(cfg.CAs, r.log)
+			r.clientTLS = clientTLS
+			r.allowsPlainText = cfg.AllowsPlainText
+		}
 		routers = append(routers, r)
 		opened, err := listen(ctx, cfg.Listen, port.Local)
 		if err != nil {
@@ -131,32 +145,47 @@ func (r *router) serve(ctx context.Context, l *net.TCPListener) {
 	}
 }
 
-// forward connects a client to the chosen node, and relays their session. While no node can serve, the client waits.
+// forward connects a client to the chosen node, and relays their session.
 func (r *router) forward(ctx context.Context, client *net.TCPConn) {
 	defer client.Close()
 	_ = tcpalive.Watch(client, tcpalive.DefaultTimeout) // This fails only if the client has left.
-	for {
-		c := r.currentChoice()
-		if c.node != nil && c.relay(client) == nil {
-			return
-		}
-		poll.Sleep(c.validity, probeInterval)
-		if hasLeft, _ := proxy.HasPeerClosed(client); hasLeft || ctx.Err() != nil {
-			return
-		}
+	if r.trust != nil {
+		r.serveVerified(ctx, client)
+		return
 	}
+	_ = r.tryNodes(ctx, client, func(attemptCtx context.Context, n *node) error {
+		sessions := n.sessions.Load()
+		sessions.count.Add(1)
+		defer sessions.count.Add(-1)
+		server, err := n.dial(attemptCtx)
+		if err == nil {
+			proxy.Relay(sessions.ctx, client, server, &n.received)
+		}
+		return err
+	})
 }
 
-// relay connects to the chosen node, and relays a session until it ends. It returns an error only if it could not
-// connect, and has therefore not touched the client.
-func (c choice) relay(client *net.TCPConn) error {
-	sessions := c.node.sessions.Load()
-	sessions.count.Add(1)
-	defer sessions.count.Add(-1)
-	server, err := tcpalive.Dial(c.validity, c.node.address, tcpalive.DefaultTimeout)
-	if err != nil {
-		return err
+// tryNodes calls try with the chosen node until it succeeds, the client leaves or ctx ends, and returns the last error.
+// The context of an attempt ends when the choice changes. While no node can serve, the client waits.
+func (r *router) tryNodes(ctx context.Context, client *net.TCPConn, try func(context.Context, *node) error) error {
+	err := errors.New("no node can serve")
+	for {
+		c := r.currentChoice()
+		attemptCtx, cancel := context.WithCancel(ctx)
+		stop := context.AfterFunc(c.validity, cancel)
+		if c.node != nil {
+			err = try(attemptCtx, c.node)
+		}
+		if err != nil {
+			poll.Sleep(attemptCtx, probeInterval)
+		}
+		stop()
+		cancel()
+		if err == nil {
+			return nil
+		}
+		if hasLeft, _ := proxy.HasPeerClosed(client); hasLeft || ctx.Err() != nil {
+			return err
+		}
 	}
-	proxy.Relay(sessions.ctx, client, server.(*net.TCPConn), &c.node.received)
-	return nil
 }

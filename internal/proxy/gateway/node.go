@@ -3,11 +3,8 @@ package gateway
 import (
 	"cmp"
 	"context"
-	"errors"
 	"net"
-	"os"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"matriarch/fsm"
@@ -15,10 +12,13 @@ import (
 )
 
 const (
-	// probeInterval is the time between two probes of a node. Each probe is a new connection, so that the end of a
-	// network pause shows at once, and not after TCP's backoff.
+	// probeInterval is the time between two probes of a node whose status is late. Each probe is a new connection, so
+	// that the end of a network pause shows at once, and not after TCP's backoff.
 	probeInterval = 250 * time.Millisecond
 	probeTimeout  = 5 * time.Second
+	lateAnswer    = 2 * probeInterval
+	// lossWindow is the time within which two retransmissions show that a link loses packets.
+	lossWindow = 30 * time.Second
 
 	// slowAnswer is the time without an answer after which a node gets no new connections.
 	slowAnswer = time.Second
@@ -38,6 +38,8 @@ const (
 	proxyIsSilent     problem = "its proxy does not answer"
 	portIsClosed      problem = "its port refuses connections"
 	hasNoStatus       problem = "its port gives no status, and may not be that of a proxy of Matriarch 0.3.0 or later"
+	acceptsNoGateway  problem = "it accepts no gateway with --ca, which needs Matriarch 0.4.0 and proxy.mode move"
+	hasUnknownCA      problem = "its certificate is not signed by the CA of --ca, or is not valid for its name or at this time"
 	hasNoServer       problem = "its proxy has no server at the moment"
 	isStopping        problem = "it is stopping"
 	hasOtherCluster   problem = "it belongs to another cluster than the other nodes"
@@ -65,8 +67,12 @@ type node struct {
 	sinceAnswer                                    time.Duration // Unlike the silences, this ignores sessions' bytes.
 	hasAnswered                                    bool          // A status has arrived since the last interval.
 
+	answeredAt time.Time
+	lossTimes  [2]time.Time // of the last two statuses with HasRetransmitted, the older one first
+
 	isLoggedAsAway bool
 
+	watch        atomic.Pointer[net.TCPConn] // the connection on which the node keeps sending its status
 	sessions     atomic.Pointer[sessionSet]
 	received     atomic.Uint64 // bytes that the sessions have received from the node
 	lastReceived uint64
@@ -121,7 +127,13 @@ func (n *node) recordAnswer(status proxy.PortStatus, failure problem) {
 	n.toleratedSilence = cmp.Or(status.ToleratedSilence, n.toleratedSilence)
 	n.hostSilence, n.proxySilence, n.sinceAnswer = 0, 0, 0
 	n.hasAnswered = n.hasAnswered || failure == ""
+	n.answeredAt = time.Now()
+	if status.HasRetransmitted {
+		n.lossTimes = [2]time.Time{n.lossTimes[1], n.answeredAt}
+	}
 }
+
+func (n *node) losesPackets() bool { return time.Since(n.lossTimes[0]) < lossWindow }
 
 // isAnswering reports whether the node's status is recent.
 func (n *node) isAnswering() bool {
@@ -178,42 +190,4 @@ func (n *node) findProblem(current proxy.PortStatus) problem {
 		return hasOldPrimary
 	}
 	return ""
-}
-
-// probe asks a node for its status, and records what it learns.
-func (r *router) probe(ctx context.Context, n *node) {
-	deadline := time.Now().Add(probeTimeout)
-	conn, err := (&net.Dialer{Deadline: deadline, KeepAlive: -1}).DialContext(ctx, "tcp", n.address)
-	if err != nil {
-		if failure := classifyDialError(err); failure != hostIsSilent {
-			r.update(ctx, func() { n.recordAnswer(proxy.PortStatus{}, failure) })
-		}
-		return
-	}
-	defer conn.Close()
-	_ = conn.(*net.TCPConn).SetLinger(0) // The probes must not fill a firewall's table with closed connections.
-	_ = conn.SetDeadline(deadline)
-	status := proxy.PortStatus{CanServe: true}
-	if !r.port.IsWebPage {
-		r.update(ctx, n.recordHandshake)
-		status, err = proxy.RequestStatus(conn)
-	}
-	if err == nil {
-		r.update(ctx, func() { n.recordAnswer(status, "") })
-	} else if !errors.Is(err, os.ErrDeadlineExceeded) {
-		r.update(ctx, func() { n.recordAnswer(proxy.PortStatus{}, hasNoStatus) })
-	}
-}
-
-// classifyDialError separates silence from a refusal, which shows that the host is alive, and from a shortage on this
-// host, which shows nothing about the node.
-func classifyDialError(err error) problem {
-	switch errno, _ := errors.AsType[syscall.Errno](err); errno {
-	case syscall.ECONNREFUSED, syscall.ECONNRESET:
-		return portIsClosed
-	case syscall.EMFILE, syscall.ENFILE, syscall.EADDRNOTAVAIL, syscall.ENOBUFS, syscall.ENOMEM:
-		return hasLocalShortage
-	default:
-		return hostIsSilent
-	}
 }

@@ -1,7 +1,9 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"log/slog"
 	"net"
@@ -19,6 +21,11 @@ import (
 type router struct {
 	port Port
 	log  *slog.Logger
+
+	// These fields are set only in a verifying gateway.
+	trust           *trust
+	clientTLS       *tls.Config
+	allowsPlainText bool
 
 	mu        sync.Mutex
 	nodes     []*node
@@ -63,10 +70,16 @@ func (r *router) run(ctx context.Context) {
 			r.logAbsences()
 			r.logChoice()
 			r.nodes = slices.DeleteFunc(r.nodes, func(n *node) bool {
-				return !n.isListed && n != r.choice.node && n.sessions.Load().count.Load() == 0
+				isUnused := !n.isListed && n != r.choice.node && n.sessions.Load().count.Load() == 0
+				if isUnused {
+					n.setWatch(nil)
+				}
+				return isUnused
 			})
 			for _, n := range r.nodes {
-				go r.probe(ctx, n)
+				if n.needsProbe() {
+					go r.probe(ctx, n)
+				}
 			}
 		})
 	}
@@ -96,6 +109,9 @@ func (r *router) update(ctx context.Context, change func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	change()
+	if r.trust != nil {
+		r.trust.follow(r.nodes)
+	}
 	r.chooseCluster()
 	if next := r.chooseNode(); next != r.choice.node {
 		r.choice.revoke()
@@ -107,17 +123,19 @@ func (r *router) update(ctx context.Context, change func()) {
 func (r *router) chooseNode() (best *node) {
 	current := r.findCurrentStatus()
 	for _, n := range r.nodes {
-		if n.findProblem(current) == "" && (best == nil || r.rank(n) > r.rank(best)) {
+		if n.findProblem(current) == "" && (best == nil || r.rank(n, current) > r.rank(best, current)) {
 			best = n
 		}
 	}
 	return best
 }
 
-// rank prefers a node that has room, then the primary's host, whose loss interrupts the clients anyway, and then the
-// node in use. A full node remains a choice, because it still takes cancel requests and explains its refusals.
-func (r *router) rank(n *node) (rank int) {
-	for _, isMerit := range []bool{!n.status.IsFull, n.status.IsPrimaryHost, n == r.choice.node} {
+// rank prefers a node that has room, then one whose link is clean, then the primary's host, whose loss interrupts the
+// clients anyway, and then the node in use. A full node remains a choice, because it still takes cancel requests and
+// explains its refusals.
+func (r *router) rank(n *node, current proxy.PortStatus) (rank int) {
+	isPrimaryHost := n.status.IsPrimaryHost && n.epoch == current.Epoch
+	for _, isMerit := range []bool{!n.status.IsFull, !n.losesPackets(), isPrimaryHost, n == r.choice.node} {
 		rank *= 2
 		if isMerit {
 			rank++
@@ -142,15 +160,22 @@ func (r *router) chooseCluster() {
 	}
 }
 
-// findCurrentStatus returns a status with the newest epoch that a node of the gateway's cluster reports.
+// findCurrentStatus returns a status with the newest epoch that half of the cluster's answering nodes have reached. One
+// address therefore cannot override several others.
 func (r *router) findCurrentStatus() proxy.PortStatus {
-	current := proxy.PortStatus{ClusterID: r.clusterID}
+	var statuses []*proxy.PortStatus
 	for _, n := range r.nodes {
-		if n.isAnswering() && n.clusterID == r.clusterID && current.Epoch.Less(n.status.Epoch) {
-			current = n.status
+		if n.isAnswering() && n.clusterID == r.clusterID {
+			statuses = append(statuses, &n.status)
 		}
 	}
-	return current
+	if len(statuses) == 0 {
+		return proxy.PortStatus{ClusterID: r.clusterID}
+	}
+	slices.SortStableFunc(statuses, func(a, b *proxy.PortStatus) int {
+		return cmp.Or(cmp.Compare(a.Epoch.Inc, b.Epoch.Inc), cmp.Compare(a.Epoch.N, b.Epoch.N))
+	})
+	return *statuses[len(statuses)/2]
 }
 
 // closeLostSessions ends a probeInterval, and closes the sessions of the nodes that are lost now.
@@ -181,7 +206,7 @@ func (r *router) logAbsences() {
 	for _, n := range r.nodes {
 		p := n.findProblem(current)
 		isAway := n.sinceAnswer > slowAnswer+probeInterval || // By then, a silent host differs from a silent proxy.
-			p == portIsClosed || p == hasNoStatus || p == hasOtherCluster
+			slices.Contains([]problem{portIsClosed, hasNoStatus, acceptsNoGateway, hasUnknownCA, hasOtherCluster}, p)
 		if isAway && !n.isLoggedAsAway {
 			r.log.Warn("a node is unavailable", "node", n.String(), "reason", p)
 		} else if !isAway && n.isLoggedAsAway {
@@ -209,6 +234,8 @@ func (r *router) logChoice() {
 	reason := "it is the primary's host"
 	if p := former.findProblem(r.findCurrentStatus()); p != "" {
 		reason = fmt.Sprintf("%s: %s", former, p)
+	} else if former.losesPackets() {
+		reason = fmt.Sprintf("%s: its link loses packets", former)
 	} else if !next.status.IsPrimaryHost {
 		reason = fmt.Sprintf("%s: it was full, or had no server for a moment", former)
 	}

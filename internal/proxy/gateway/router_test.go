@@ -54,6 +54,8 @@ func TestRouter(t *testing.T) {
 	patient.ToleratedSilence = 10 * time.Second
 	full, stopping := lead(1), lead(1)
 	full.IsFull, stopping.IsStopping = true, true
+	lossy, lossyStandby := lead(1), follow(1)
+	lossy.HasRetransmitted, lossyStandby.HasRetransmitted = true, true
 	const second, minute = time.Second, time.Minute
 	for name, tc := range map[string]struct {
 		phases       []phase
@@ -74,6 +76,9 @@ func TestRouter(t *testing.T) {
 		},
 		"only probes are dropped":     {[]phase{{minute, sending, standby}}, "b", false},
 		"port is full":                {[]phase{{minute, answer(full), standby}}, "b", false},
+		"link loses packets":          {[]phase{{second, answer(lossy), standby}, {second, primary, standby}}, "b", false},
+		"one packet is lost":          {[]phase{{probeInterval, answer(lossy), standby}}, "a", false},
+		"all links lose packets":      {[]phase{{second, answer(lossy), answer(lossyStandby)}}, "a", false},
 		"only port is full":           {[]phase{{minute, answer(full), noServer}}, "a", false},
 		"node announces its stop":     {[]phase{{minute, answer(stopping), standby}}, "b", false},
 		"slow proxy":                  {[]phase{{7 * second, hung, standby}}, "b", false},
@@ -135,6 +140,27 @@ func TestHostOfAnotherClusterIsOutvoted(t *testing.T) {
 	primary.recordAnswer(proxy.PortStatus{ClusterID: "ours"}, "")
 	play(ctx, r, r.nodes[0], r.nodes[1], phase{failoverGrace, answer(foreign), failWith(syscall.ECONNREFUSED)})
 	require.Nil(t, r.currentChoice().node)
+	require.NoError(t, sessions.Err())
+}
+
+func TestOneAddressDoesNotOverrideTheOthers(t *testing.T) {
+	ctx := t.Context()
+	r := newRouter(ctx, Port{}, slog.New(slog.DiscardHandler))
+	statuses := []proxy.PortStatus{afterFailover(lead(10)), follow(1), lead(1)}
+	for range statuses {
+		n := newNode(ctx, "", "")
+		n.isListed = true
+		r.nodes = append(r.nodes, n)
+	}
+	primary := r.nodes[2]
+	sessions := primary.sessions.Load().ctx
+	for range time.Minute / probeInterval {
+		for i, status := range statuses {
+			r.update(ctx, func() { r.nodes[i].recordAnswer(status, "") })
+		}
+		r.update(ctx, func() { r.closeLostSessions(ctx) })
+	}
+	require.Same(t, primary, r.currentChoice().node)
 	require.NoError(t, sessions.Err())
 }
 

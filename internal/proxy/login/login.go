@@ -30,6 +30,8 @@ const maxMessageSize = 16 << 10
 // caller must relay the rest of the login.
 var ErrOtherMethod = errors.New("the authentication method is neither SCRAM nor trust")
 
+var errOtherLogin = errors.New("the server has another protocol version or login method")
+
 // Refusal is an ErrorResponse that ends a login.
 type Refusal struct{ wire.Message }
 
@@ -150,7 +152,7 @@ func (c *Credential) Clear() { *c = Credential{} }
 // Repeat logs in to another server, up to and including AuthenticationOk.
 func (c *Credential) Repeat(s *Server) error {
 	if !bytes.Equal(c.negotiation, s.negotiation) || s.offers(mechanism) != (c.salt != "") {
-		return errors.New("the server has another protocol version or login method")
+		return errOtherLogin
 	}
 	if c.salt != "" {
 		e, err := s.beginSCRAM()
@@ -224,7 +226,7 @@ func (c Client) runSCRAM(s *Server, credential *Credential) error {
 	if err != nil {
 		return err
 	}
-	withClient.salt, credential.salt = withServer.salt, withServer.salt
+	withClient.salt = withServer.salt
 	var final pgproto3.SASLResponse
 	if err := c.ask(&pgproto3.AuthenticationSASLContinue{Data: []byte(withClient.buildServerFirst())},
 		&final); err != nil {
@@ -235,6 +237,14 @@ func (c Client) runSCRAM(s *Server, credential *Credential) error {
 		return err
 	}
 	t := withClient.buildTranscript()
+	if err := c.passProof(s, withServer, t, proof, credential); err != nil {
+		return err
+	}
+	return wire.Write(c, &pgproto3.AuthenticationSASLFinal{Data: t.buildServerFinal(credential.serverKey)})
+}
+
+// passProof recovers the credential from a client's proof of the transcript t, and proves it to the server.
+func (c Client) passProof(s *Server, withServer exchange, t transcript, proof Key, credential *Credential) error {
 	verifier, err := c.FindVerifier(withServer.salt, func(v Verifier) bool {
 		clientKey := t.xorWithSignature(proof, v.StoredKey)
 		storedKey := sha256.Sum256(clientKey[:])
@@ -244,8 +254,6 @@ func (c Client) runSCRAM(s *Server, credential *Credential) error {
 		return fmt.Errorf("could not read the role's SCRAM verifier: %w", err)
 	}
 	credential.clientKey, credential.serverKey = t.xorWithSignature(proof, verifier.StoredKey), verifier.ServerKey
-	if err := s.finishSCRAM(withServer, credential); err != nil {
-		return err
-	}
-	return wire.Write(c, &pgproto3.AuthenticationSASLFinal{Data: t.buildServerFinal(verifier.ServerKey)})
+	credential.salt = withServer.salt
+	return s.finishSCRAM(withServer, credential)
 }

@@ -141,13 +141,14 @@ type certificateReader struct {
 	lastReason atomic.Value // a string
 }
 
-// read returns no files if sessions must pass through, and logs the reason.
+// read returns no files if the proxy cannot terminate TLS. It logs the reason why sessions pass through.
 func (r *certificateReader) read(s *fsm.State) (files proxy.CertificateFiles) {
 	if !r.env.Config.Proxy.MovesSessions() {
 		return files
 	}
-	reason, paths := r.findPassThroughReason(s), r.pg.Host.TLSFilePaths()
+	reason, paths := r.findCertificateObstacle(), r.pg.Host.TLSFilePaths()
 	if reason == "" {
+		reason = r.findPassThroughReason(s)
 		cert, certErr := r.pg.Host.ReadConfFile(paths.Server.Cert)
 		key, keyErr := r.pg.Host.ReadConfFile(paths.Server.Key)
 		cas, caErr := r.pg.Host.ReadConfFile(paths.CAFile)
@@ -157,6 +158,7 @@ func (r *certificateReader) read(s *fsm.State) (files proxy.CertificateFiles) {
 			lists, listErr = r.pg.Host.ReadConfFile(paths.OutgoingCRLFile)
 		}
 		files = proxy.CertificateFiles{Cert: string(cert), Key: string(key), CAs: string(cas), CRLs: string(lists)}
+		files.IsOnlyForGateways = reason != ""
 		if err := errors.Join(certErr, keyErr, caErr, listErr); err != nil {
 			reason = err.Error()
 		}
@@ -180,6 +182,12 @@ func (r *certificateReader) findPassThroughReason(s *fsm.State) string {
 		return "an access rule requires a client certificate"
 	case isRestricted:
 		return proxy.RestrictedTLSReason
+	}
+	return ""
+}
+
+func (r *certificateReader) findCertificateObstacle() string {
+	switch cfg := r.env.Config; {
 	case !r.pg.Host.TLS:
 		return "the node's file sets PostgreSQL's ssl parameters"
 	case cfg.Certificates.CertFile != "" && cfg.Certificates.CAFile == "":

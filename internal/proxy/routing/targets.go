@@ -243,7 +243,8 @@ func findOperations(g fsm.Group) (running, promotedBy string) {
 
 // readerTargets lists a group's servers for the read-only listener, except those that are stopped or hang. Standbys
 // that stream and do not lag get the new sessions, and the primary is the last resort. A standby that falls behind
-// keeps its sessions, but one with the tag noloadbalance gives them up, as does the primary.
+// keeps its sessions, but one with the tag noloadbalance gives them up, as do one that is about to
+// restart and the primary.
 func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 	var out []proxy.Target
 	primary := s.Nodes[g.Lease.Holder].Report
@@ -254,6 +255,7 @@ func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 		}
 		ts.lagging[n.ID] = isLagging(primary, n.Report, ts.standby.MaxLagBytes, ts.lagging[n.ID])
 		isPrimary, isExcluded := n.ID == g.Lease.Holder, s.EffectiveTags(n).NoLoadBalance
+		isExcluded = isExcluded || n.Report.State == fsm.StateRestarting
 		isCurrent := n.Report.StreamsIn(g.Epoch) && n.Report.Delay == "" && !ts.lagging[n.ID]
 		if isPrimary {
 			isCurrent = g.IsOpen() && !g.Lease.Revoked && !g.Op.IsDemoting(g.Epoch) && !n.Report.HasForeignData()
@@ -261,7 +263,8 @@ func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 		fit := isCurrent && n.Report.Open && !isExcluded && !s.HasCitusMismatch(g.ID, n.Report) &&
 			(!s.IsPassive(n) || n.Site == ts.site)
 		out = append(out, proxy.Target{
-			Node: n.ID, Name: n.Name, Addr: n.Postgres, Draining: !fit, IsLastResort: isPrimary || isExcluded,
+			Node: n.ID, Name: n.Name, Addr: n.Postgres, Group: g.ID, Draining: !fit,
+			IsLastResort: isPrimary || isExcluded,
 		})
 	}
 	return out

@@ -44,8 +44,8 @@ type request []pgproto3.Message
 // response is what the server sends for one request.
 type response struct {
 	rows           [][]string // A NULL is an empty string.
-	parameterTypes []uint32
-	columns        []byte // the RowDescription or NoData message
+	ParameterTypes []uint32
+	Columns        []byte // the RowDescription or NoData message
 	err            *pgconn.PgError
 }
 
@@ -158,11 +158,11 @@ func (b backend) readResponse(r *response, budget *int) error {
 		case 'E':
 			r.err = m.AsError()
 		case 'T', 'n':
-			r.columns = m
+			r.Columns = m
 		case 't':
 			var description pgproto3.ParameterDescription
 			err = description.Decode(m.Body())
-			r.parameterTypes = description.ParameterOIDs
+			r.ParameterTypes = description.ParameterOIDs
 		case 'D':
 			var row pgproto3.DataRow
 			err = row.Decode(m.Body())

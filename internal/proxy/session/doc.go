@@ -6,6 +6,8 @@
 // then shuts down, the proxy logs in to the next primary, restores the state, and reads it again to compare. In a
 // switchover, that login usually takes place beforehand: see Session.OpenSpare.
 //
+// Session.Detach parks a session in the same way, but exports its state, from which another proxy resumes it.
+//
 // A cancel request would end a commit's wait for its standbys with a success. Session.Cancel therefore asks the
 // server's Agent first, and a success that is still in doubt waits for that agent's confirmation. A session that cannot
 // move gets no Hold, but the same protection.

@@ -11,7 +11,7 @@ import (
 
 // forwardRequests forwards the client's messages until a connection fails.
 func (s *Session) forwardRequests() error {
-	fromClient := bufio.NewReaderSize(readerFunc(func(p []byte) (int, error) {
+	fromClient := bufio.NewReaderSize(wire.ReaderFunc(func(p []byte) (int, error) {
 		if s.isSending { // Only this goroutine changes the field.
 			if err := s.toServer.Flush(); err != nil {
 				return 0, err
@@ -19,6 +19,7 @@ func (s *Session) forwardRequests() error {
 		}
 		return s.client.Read(p)
 	}), bufferSize)
+	s.fromClient = fromClient
 	for {
 		if fromClient.Buffered() < wire.HeaderSize {
 			if err := s.finishSending(); err != nil {
@@ -36,7 +37,7 @@ func (s *Session) forwardRequests() error {
 		if err == nil && s.observed.needsBody(header[0]) {
 			err = s.examineAndForward(fromClient, size)
 		} else if err == nil {
-			err = copyBytes(s.toServer, fromClient, size)
+			err = wire.Copy(s.toServer, fromClient, size)
 		}
 		if err != nil {
 			return err
@@ -107,7 +108,7 @@ func (s *Session) examineAndForward(from *bufio.Reader, size int) error {
 			return err
 		}
 		s.recordRequest(m, nil)
-		return copyBytes(s.toServer, from, size)
+		return wire.Copy(s.toServer, from, size)
 	}
 	head := make(wire.Message, min(size, maxExaminedSize))
 	if _, err := io.ReadFull(from, head); err != nil {
@@ -127,19 +128,19 @@ func (s *Session) examineAndForward(from *bufio.Reader, size int) error {
 		}
 		size -= len(part)
 		if err == nil {
-			err = copyBytes(s.toServer, from, len(part))
+			err = wire.Copy(s.toServer, from, len(part))
 		}
 		return part
 	})
 	if err != nil {
 		return err
 	}
-	return copyBytes(s.toServer, from, size)
+	return wire.Copy(s.toServer, from, size)
 }
 
 func (s *Session) recordRequest(m wire.Message, readMore func() []byte) {
 	replacesUnnamed := s.observed.record(m, readMore)
-	if s.observed.parameters.MayHideWarnings {
+	if s.observed.Parameters.MayHideWarnings {
 		s.AssumeHiddenWarnings()
 	}
 	if replacesUnnamed {

@@ -48,6 +48,9 @@ type Hold struct {
 	Context context.Context
 	// ReadsAhead makes a session continue as soon as its state is saved for the operation. See Session.ReadAhead.
 	ReadsAhead bool
+	// Detaches marks the hold of Session.Detach. With KeepsPosition, the session continues only on a server that has
+	// replayed all that its last one had.
+	Detaches, KeepsPosition bool
 
 	names                               nameCache
 	probeSlots, idleSlots, waitingSlots chan struct{}
@@ -159,6 +162,9 @@ func (s *Session) tryPark() *Hold {
 // parkUntilReleasedOrMoved returns when the session can continue, with the same server or with the next one.
 func (s *Session) parkUntilReleasedOrMoved(ctx context.Context, h *Hold, route Route) error {
 	saved, err := s.probe(h)
+	if err == nil && h.Detaches {
+		err = s.closeBackend(h, saved)
+	}
 	reason, hasObstacle := errors.AsType[Obstacle](err)
 	if err == nil && h.Operation != "" {
 		saved.operation = h.Operation
@@ -211,20 +217,20 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	if err := b.checkNoPendingResponse(); err != nil {
 		return saved, err
 	}
-	if s.observed.parameters.IsIncomplete {
+	if s.observed.Parameters.IsIncomplete {
 		return saved, Obstacle("it " + unknownName)
 	}
 	names, guesses, err := h.names.get(h.Context, b, nameKey{s.database, s.user}, s.lastReadyAt, parkedAt)
 	if err != nil {
 		return saved, err
 	}
-	confirmed, err := confirmGuesses(b, slices.AppendSeq(guesses, maps.Keys(s.observed.parameters.Guesses)))
+	confirmed, err := confirmGuesses(b, slices.AppendSeq(guesses, maps.Keys(s.observed.Parameters.Guesses)))
 	if err != nil {
 		return saved, err
 	}
 	saved, err = readState(b, &s.observed, append(names, confirmed...))
 	if err == nil {
-		err = saved.describeStatements(b, s.progress.isUnnamedUnknown || s.observed.isUnnamedTooLong)
+		err = saved.describeStatements(b, s.progress.isUnnamedUnknown || s.observed.IsUnnamedTooLong)
 	}
 	if err == nil && h.Operation == "" {
 		err = saved.parseStatementsAgain(b)

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"slices"
 	"time"
@@ -32,6 +33,11 @@ func openBackend(ctx context.Context, route Route, address string) (*nextBackend
 	if err != nil {
 		return nil, err
 	}
+	return awaitReady(ctx, conn, address)
+}
+
+// awaitReady waits until a backend that has sent AuthenticationOk is ready for queries.
+func awaitReady(ctx context.Context, conn net.Conn, address string) (*nextBackend, error) {
 	n := &nextBackend{conn: conn, address: address, reported: map[string]string{}}
 	n.backend = backend{in: bufio.NewReader(conn), out: conn, onAsync: n.recordAsync}
 	return n, n.runOrClose(ctx, func(b backend) error { return b.readResponse(&response{}, new(int)) })
@@ -147,7 +153,7 @@ func (s *Session) move(ctx context.Context, h *Hold, saved state, route Route) (
 // standby's configuration file.
 func (n *nextBackend) hasSeenPromotion(restored state) bool {
 	const name = "default_transaction_read_only"
-	hasOwnValue := slices.ContainsFunc(restored.settings, func(p setting) bool { return p.name == name })
+	hasOwnValue := slices.ContainsFunc(restored.Settings, func(p setting) bool { return p.Name == name })
 	return n.reported["in_hot_standby"] == "off" && (hasOwnValue || n.reported[name] == "off")
 }
 
@@ -162,16 +168,21 @@ func (s *Session) acquireMoveSlot(h *Hold) (free func()) {
 	}
 }
 
-// continueOn connects the client to a restored backend, and sends the client that backend's reported parameters.
+// continueOn connects the client to a restored backend.
 func (s *Session) continueOn(server Server, next *nextBackend) error {
 	s.useServer(server)
 	s.update(func() { s.backendCancelKey = next.cancelKey })
-	if next.in.Buffered() > 0 { // An idle backend sends a message only when it terminates.
-		return errors.New("the new primary has terminated the session")
+	return next.writeParameters(s.toClient)
+}
+
+// writeParameters sends a client the reported parameters of the backend that is about to serve it.
+func (n *nextBackend) writeParameters(client io.Writer) error {
+	if n.in.Buffered() > 0 { // An idle backend sends a message only when it terminates.
+		return errors.New("the new server has terminated the session")
 	}
 	var messages []pgproto3.Message
-	for name, value := range next.reported {
+	for name, value := range n.reported {
 		messages = append(messages, &pgproto3.ParameterStatus{Name: name, Value: value})
 	}
-	return wire.Write(s.toClient, messages...)
+	return wire.Write(client, messages...)
 }

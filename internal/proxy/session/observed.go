@@ -10,17 +10,17 @@ import (
 	"matriarch/internal/proxy/wire"
 )
 
-// observedState collects the state of a session that only its messages reveal.
+// observedState collects the state of a session that only its messages reveal. It is part of exportedState.
 type observedState struct {
-	parameters                   sqlscan.Parameters
-	namePositions                map[string][]int // by statement, the bind parameters that are names for set_config
-	unnamed                      []byte           // the SQL of the unnamed statement
-	hasUnnamed, isUnnamedTooLong bool
+	Parameters                   sqlscan.Parameters
+	NamePositions                map[string][]int // by statement, the bind parameters that are names for set_config
+	Unnamed                      []byte           // the SQL of the unnamed statement
+	HasUnnamed, IsUnnamedTooLong bool
 }
 
 // needsBody reports whether record must see a message of this type.
 func (r *observedState) needsBody(messageType byte) bool {
-	return messageType == 'Q' || messageType == 'P' || messageType == 'B' && len(r.namePositions) > 0
+	return messageType == 'Q' || messageType == 'P' || messageType == 'B' && len(r.NamePositions) > 0
 }
 
 func cutString(b []byte) (text, rest []byte) {
@@ -32,22 +32,22 @@ func cutString(b []byte) (text, rest []byte) {
 func (r *observedState) record(m wire.Message, readMore func() []byte) (replacesUnnamed bool) {
 	switch first, rest := cutString(m.Body()); m.Type() {
 	case 'Q':
-		r.hasUnnamed = false
-		if r.parameters.Scan(m.Body(), readMore) != nil { // EXECUTE passes its arguments without a Bind.
-			r.parameters.IsIncomplete = true
+		r.HasUnnamed = false
+		if r.Parameters.Scan(m.Body(), readMore) != nil { // EXECUTE passes its arguments without a Bind.
+			r.Parameters.IsIncomplete = true
 		}
 	case 'P':
 		replacesUnnamed = len(first) == 0
 		if replacesUnnamed {
 			sql, _ := cutString(rest)
-			r.unnamed = append(r.unnamed[:0], sql...)
-			r.hasUnnamed = true
-			r.isUnnamedTooLong = readMore != nil
+			r.Unnamed = append(r.Unnamed[:0], sql...)
+			r.HasUnnamed = true
+			r.IsUnnamedTooLong = readMore != nil
 		}
-		r.setNamePositions(string(first), r.parameters.Scan(rest, readMore))
+		r.setNamePositions(string(first), r.Parameters.Scan(rest, readMore))
 	case 'B':
 		statement, _ := cutString(rest)
-		if numbers := r.namePositions[string(statement)]; numbers != nil {
+		if numbers := r.NamePositions[string(statement)]; numbers != nil {
 			r.recordBind(m, numbers)
 		}
 	}
@@ -59,23 +59,23 @@ func (r *observedState) setNamePositions(statement string, numbers []int) {
 	const maxStatements, maxStatementName = 1000, 63
 	switch {
 	case numbers == nil:
-		delete(r.namePositions, statement)
-	case len(r.namePositions) >= maxStatements || len(statement) > maxStatementName:
-		r.parameters.IsIncomplete = true
-	case r.namePositions == nil:
-		r.namePositions = map[string][]int{statement: numbers}
+		delete(r.NamePositions, statement)
+	case len(r.NamePositions) >= maxStatements || len(statement) > maxStatementName:
+		r.Parameters.IsIncomplete = true
+	case r.NamePositions == nil:
+		r.NamePositions = map[string][]int{statement: numbers}
 	default:
-		r.namePositions[statement] = numbers
+		r.NamePositions[statement] = numbers
 	}
 }
 
 func (r *observedState) recordBind(m wire.Message, numbers []int) {
 	var bind pgproto3.Bind
 	if bind.Decode(m.Body()) != nil || slices.Max(numbers) > len(bind.Parameters) {
-		r.parameters.IsIncomplete = true
+		r.Parameters.IsIncomplete = true
 		return
 	}
 	for _, number := range numbers {
-		r.parameters.Add(string(bind.Parameters[number-1]))
+		r.Parameters.Add(string(bind.Parameters[number-1]))
 	}
 }

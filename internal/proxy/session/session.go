@@ -29,6 +29,7 @@ const (
 	finalWriteTimeout = time.Second
 
 	stateAdminShutdown         = "57P01"
+	stateTooManyConnections    = "53300"
 	stateLockNotAvailable      = "55P03"
 	stateInsufficientPrivilege = "42501"
 )
@@ -57,7 +58,7 @@ type Route interface {
 // Session is a client's session. One goroutine forwards the client's messages. The other forwards the server's, and
 // does all the work of a parked session.
 type Session struct {
-	// OnCancelKey is called by Run, with the process ID and secret key that the client is about to get.
+	// OnCancelKey is called by Run or Resume, with the process ID and secret key that the client gets.
 	OnCancelKey func(key []byte)
 
 	client         net.Conn
@@ -66,9 +67,12 @@ type Session struct {
 	toServer       *bufio.Writer
 	toClient       *bufio.Writer
 	fromServer     *bufio.Reader
+	fromClient     *bufio.Reader
 
 	// Only the server's goroutine uses these fields.
 	isAwaitingHeader   bool
+	detached           state // see Export
+	clientCancelKey    []byte
 	mustOmitFinalError bool // The client has received a fatal error, or half of a message.
 	stopWatching       func() bool
 	commits            commitWatch
@@ -110,6 +114,7 @@ type Session struct {
 	loginFailure        *pgconn.PgError
 	dismissal           dismissal
 	hasSentTerminate    bool
+	hasClosed           bool // The client has shut down its sending side.
 	hasEnded            bool
 }
 
@@ -122,10 +127,6 @@ func New(client net.Conn, user, database string) *Session {
 	s.changed = sync.NewCond(&s.mu)
 	return s
 }
-
-type readerFunc func([]byte) (int, error)
-
-func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
 // clientWriter records when the session waits for its client to read.
 type clientWriter struct{ s *Session }
@@ -155,7 +156,9 @@ func (s *Session) Run(ctx context.Context, first Server, route Route) (err error
 				s.update(func() { s.hasEnded = true })
 			}
 		}()
-		_ = s.forwardRequests()
+		if errors.Is(s.forwardRequests(), io.EOF) {
+			s.update(func() { s.hasClosed = true })
+		}
 	})
 	defer func() {
 		s.update(func() { s.hasEnded = true })
@@ -168,6 +171,9 @@ func (s *Session) Run(ctx context.Context, first Server, route Route) (err error
 		}
 	}()
 	err = s.forwardResponses(ctx, route)
+	if errors.Is(err, ErrDetached) {
+		return ErrDetached
+	}
 	s.recordMoveFailure(err)
 	s.sendFinalError(err)
 	return err
@@ -181,7 +187,7 @@ func (s *Session) useServer(server Server) {
 	}
 	s.update(func() { s.server = server })
 	s.toServer.Reset(server)
-	s.fromServer = bufio.NewReaderSize(readerFunc(s.readServer), bufferSize)
+	s.fromServer = bufio.NewReaderSize(wire.ReaderFunc(s.readServer), bufferSize)
 	s.stopWatching = context.AfterFunc(server.Lifetime, func() {
 		s.update(func() {
 			if s.phase < Parked && s.server.Conn == server.Conn { // The client may have stopped reading.
@@ -281,7 +287,7 @@ func (s *Session) forwardResponse(ctx context.Context, header []byte) error {
 			return err
 		}
 	}
-	if err = copyBytes(s.toClient, s.fromServer, size); err != nil {
+	if err = wire.Copy(s.toClient, s.fromServer, size); err != nil {
 		s.mustOmitFinalError = true
 	}
 	return err
@@ -310,7 +316,7 @@ func (s *Session) recordResponse(m wire.Message) error {
 		}
 	case 'K':
 		s.backendCancelKey = slices.Clone(m.Body())
-		s.OnCancelKey(s.backendCancelKey)
+		s.setClientCancelKey(s.backendCancelKey)
 	case 'E':
 		failure := m.AsError()
 		if failure.Code == stateAdminShutdown && failure.SeverityUnlocalized == "FATAL" && s.isInSwitchover() {
@@ -322,6 +328,11 @@ func (s *Session) recordResponse(m wire.Message) error {
 		}
 	}
 	return nil
+}
+
+func (s *Session) setClientCancelKey(key []byte) {
+	s.clientCancelKey = key
+	s.OnCancelKey(key)
 }
 
 // recordMoveFailure records the reason for operators if a switchover or restart, and not the client, ends the session.
@@ -352,6 +363,9 @@ func (s *Session) sendFinalError(cause error) {
 		messages = append(messages, newUnknownOutcomeError(s.unknownOutcome), &pgproto3.ReadyForQuery{TxStatus: 'I'})
 	case s.dismissal.isDone:
 		detail = s.dismissal.detail
+	case s.hasClosed || s.hasSentTerminate: // PostgreSQL does not answer a client that leaves.
+	case s.phase != Running && s.parkedBy.Detaches:
+		detail = fmt.Sprintf("The session could not move to another node: %v.", cause)
 	case s.phase != Running:
 		detail = fmt.Sprintf("The session could not move to the new primary: %v.", cause)
 	case s.isInSwitchover():
@@ -367,20 +381,4 @@ func (s *Session) sendFinalError(cause error) {
 	}
 	_ = wire.Write(s.toClient, messages...)
 	_ = s.toClient.Flush()
-}
-
-// copyBytes copies the next size bytes.
-func copyBytes(to *bufio.Writer, from *bufio.Reader, size int) error {
-	for size > 0 {
-		part, err := from.Peek(max(1, min(size, from.Buffered())))
-		if err == nil {
-			_, err = to.Write(part)
-		}
-		if err != nil {
-			return err
-		}
-		discarded, _ := from.Discard(len(part))
-		size -= discarded
-	}
-	return nil
 }

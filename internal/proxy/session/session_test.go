@@ -95,7 +95,7 @@ func TestSpareBackendMustHaveSeenThePromotion(t *testing.T) {
 		{"off", "on", []setting{{"set", name, "on"}}, true},
 	} {
 		spare := nextBackend{reported: map[string]string{"in_hot_standby": c.inHotStandby, name: c.readOnly}}
-		if spare.hasSeenPromotion(state{settings: c.settings}) != c.want {
+		if spare.hasSeenPromotion(state{Settings: c.settings}) != c.want {
 			t.Errorf("wrong result for %+v", c)
 		}
 	}

@@ -65,27 +65,28 @@ func checkNoGrantedPlaceholder(b backend, names string) error {
 	return err
 }
 
-// state is everything that moves with a session.
+// state is everything that moves with a session. Its exported fields are part of exportedState.
 type state struct {
 	operation   string // the ID of the switchover or restart for which the state was read
-	hiddenNames string // the argument of settingsSQL
-	settings    []setting
-	statements  []statement
+	HiddenNames string // the argument of settingsSQL
+	Settings    []setting
+	Statements  []statement
+	Position    string // for a reader that is handed off, the LSN that its server had reached
 }
 
-type setting struct{ kind, name, value string }
+type setting struct{ Kind, Name, Value string }
 
 type statement struct {
-	name, sql string
-	described response
+	Name, SQL string
+	Described response
 }
 
 // readState reads the state of an idle session, which may have the listed custom parameters without naming them.
 func readState(b backend, r *observedState, otherNames []string) (s state, _ error) {
-	names := slices.AppendSeq(append(otherNames, "session_authorization", "role"), maps.Keys(r.parameters.Names))
+	names := slices.AppendSeq(append(otherNames, "session_authorization", "role"), maps.Keys(r.Parameters.Names))
 	slices.Sort(names)
-	s.hiddenNames = strings.Join(slices.Compact(names), " ")
-	rows, err := b.query(newQuery(stateSQL, s.hiddenNames))
+	s.HiddenNames = strings.Join(slices.Compact(names), " ")
+	rows, err := b.query(newQuery(stateSQL, s.HiddenNames))
 	if err != nil {
 		return s, err
 	}
@@ -94,7 +95,7 @@ func readState(b backend, r *observedState, otherNames []string) (s state, _ err
 		case kind == "obstacle":
 			return s, Obstacle(name)
 		case kind == "parameter grants":
-			if err := checkNoGrantedPlaceholder(b, s.hiddenNames); err != nil {
+			if err := checkNoGrantedPlaceholder(b, s.HiddenNames); err != nil {
 				return s, err
 			}
 		case kind == "temporary schema":
@@ -102,17 +103,17 @@ func readState(b backend, r *observedState, otherNames []string) (s state, _ err
 				return s, cmp.Or[error](err, Obstacle("it has temporary objects"))
 			}
 		case kind != "parse":
-			s.settings = append(s.settings, setting{kind, name, text})
+			s.Settings = append(s.Settings, setting{kind, name, text})
 			if strings.Contains(name, ".") {
-				s.hiddenNames += " " + name // A new backend may not have loaded the extension.
-				r.parameters.Add(name)      // The next move needs the name too.
+				s.HiddenNames += " " + name // A new backend may not have loaded the extension.
+				r.Parameters.Add(name)      // The next move needs the name too.
 			}
 		case name != ownStatement:
-			s.statements = append(s.statements, statement{name: name, sql: text})
+			s.Statements = append(s.Statements, statement{Name: name, SQL: text})
 		}
 	}
-	if r.hasUnnamed {
-		s.statements = append(s.statements, statement{sql: string(r.unnamed)})
+	if r.HasUnnamed {
+		s.Statements = append(s.Statements, statement{SQL: string(r.Unnamed)})
 	}
 	return s, nil
 }
@@ -145,7 +146,7 @@ func (st *statement) checkValid(r response) error {
 	isInvalid := r.err != nil &&
 		slices.Contains([]string{"26000", "0A000", "3F000", "42P01", "42703", "42704", "42804", "42883"}, r.err.Code)
 	switch {
-	case r.err == nil || isInvalid && st.name == "":
+	case r.err == nil || isInvalid && st.Name == "":
 		return nil
 	case isInvalid:
 		return Obstacle("one of its prepared statements is no longer valid (SQLSTATE " + r.err.Code + ")")
@@ -156,19 +157,19 @@ func (st *statement) checkValid(r response) error {
 // describeStatements records the types of each statement, and omits an unnamed statement that no longer works.
 func (s *state) describeStatements(b backend, isUnnamedUnknown bool) error {
 	size := 0
-	describe := func(st statement) request { return request{&pgproto3.Describe{ObjectType: 'S', Name: st.name}} }
-	err := runForStatements(b, s.statements, describe, func(st *statement, r response) error {
-		st.described = r
-		size += len(r.columns) + 4*len(r.parameterTypes)
+	describe := func(st statement) request { return request{&pgproto3.Describe{ObjectType: 'S', Name: st.Name}} }
+	err := runForStatements(b, s.Statements, describe, func(st *statement, r response) error {
+		st.Described = r
+		size += len(r.Columns) + 4*len(r.ParameterTypes)
 		switch {
-		case r.err == nil && st.name == "" && isUnnamedUnknown:
+		case r.err == nil && st.Name == "" && isUnnamedUnknown:
 			return Obstacle("its unnamed statement is too long, or followed an error")
 		case size > maxStateSize:
 			return errStateTooLarge
 		}
 		return st.checkValid(r)
 	})
-	s.statements = slices.DeleteFunc(s.statements, func(st statement) bool { return st.described.err != nil })
+	s.Statements = slices.DeleteFunc(s.Statements, func(st statement) bool { return st.Described.err != nil })
 	return err
 }
 
@@ -177,10 +178,10 @@ func (s state) parseStatementsAgain(b backend) error {
 	parse := func(st statement) request {
 		return request{
 			closeOwnStatement,
-			&pgproto3.Parse{Name: ownStatement, Query: st.sql, ParameterOIDs: st.described.parameterTypes},
+			&pgproto3.Parse{Name: ownStatement, Query: st.SQL, ParameterOIDs: st.Described.ParameterTypes},
 		}
 	}
-	return runForStatements(b, s.statements, parse, (*statement).checkValid)
+	return runForStatements(b, s.Statements, parse, (*statement).checkValid)
 }
 
 var (
@@ -201,29 +202,29 @@ var restoreOrder = map[string]int{"client_encoding": -1, "session_authorization"
 
 // restore gives a new backend the state, and verifies the result.
 func (s state) restore(b backend) error {
-	slices.SortStableFunc(s.settings, func(a, b setting) int {
-		return cmp.Compare(restoreOrder[a.name], restoreOrder[b.name])
+	slices.SortStableFunc(s.Settings, func(a, b setting) int {
+		return cmp.Compare(restoreOrder[a.Name], restoreOrder[b.Name])
 	})
 	var requests []request
 	wanted, placeholders := map[string]string{}, ""
-	for _, p := range s.settings {
-		wanted[p.name] = p.value
+	for _, p := range s.Settings {
+		wanted[p.Name] = p.Value
 		switch {
-		case p.kind == "set":
-			requests = append(requests, newQuery(setSQL, p.name, p.value))
-		case p.kind == "hidden" && strings.Contains(p.name, "."):
+		case p.Kind == "set":
+			requests = append(requests, newQuery(setSQL, p.Name, p.Value))
+		case p.Kind == "hidden" && strings.Contains(p.Name, "."):
 			// This placeholder may belong to a library that is not loaded. Any role can set it, and PostgreSQL checks
 			// that role's privileges only when it loads the library. The proxy does not know the role.
-			placeholders += " " + p.name
+			placeholders += " " + p.Name
 			requests = append(requests,
-				append(newQuery(dropPrivilegesSQL), newQuery(setIfDifferentSQL, p.name, p.value)...))
-		case p.kind == "hidden":
-			requests = append(requests, newQuery(setIfDifferentSQL, p.name, p.value))
-		case strings.Contains(p.name, "."):
-			requests = append(requests, newQuery(setInheritedSQL, p.name, p.value))
+				append(newQuery(dropPrivilegesSQL), newQuery(setIfDifferentSQL, p.Name, p.Value)...))
+		case p.Kind == "hidden":
+			requests = append(requests, newQuery(setIfDifferentSQL, p.Name, p.Value))
+		case strings.Contains(p.Name, "."):
+			requests = append(requests, newQuery(setInheritedSQL, p.Name, p.Value))
 		}
 	}
-	responses, err := b.run(append(requests, newQuery(settingsSQL, s.hiddenNames))...)
+	responses, err := b.run(append(requests, newQuery(settingsSQL, s.HiddenNames))...)
 	if err != nil {
 		return err
 	}
@@ -251,17 +252,17 @@ func (s state) restore(b backend) error {
 
 func (s state) restoreStatements(b backend) error {
 	var requests []request
-	for _, st := range s.statements {
-		prepare := request{&pgproto3.Parse{Name: st.name, Query: st.sql, ParameterOIDs: st.described.parameterTypes}}
-		requests = append(requests, append(prepare, &pgproto3.Describe{ObjectType: 'S', Name: st.name}))
+	for _, st := range s.Statements {
+		prepare := request{&pgproto3.Parse{Name: st.Name, Query: st.SQL, ParameterOIDs: st.Described.ParameterTypes}}
+		requests = append(requests, append(prepare, &pgproto3.Describe{ObjectType: 'S', Name: st.Name}))
 	}
 	responses, err := b.run(requests...)
 	for i, r := range responses {
-		switch before := s.statements[i].described; {
+		switch before := s.Statements[i].Described; {
 		case r.err != nil:
-			err = cmp.Or(err, s.statements[i].checkValid(r))
-		case bytes.Equal(r.columns, before.columns) && slices.Equal(r.parameterTypes, before.parameterTypes):
-		case s.statements[i].name == "": // See checkValid.
+			err = cmp.Or(err, s.Statements[i].checkValid(r))
+		case bytes.Equal(r.Columns, before.Columns) && slices.Equal(r.ParameterTypes, before.ParameterTypes):
+		case s.Statements[i].Name == "": // See checkValid.
 			_, closeErr := b.run(request{&pgproto3.Close{ObjectType: 'S'}})
 			err = cmp.Or(err, closeErr)
 		default:

@@ -2,6 +2,7 @@
 package wire
 
 import (
+	"bufio"
 	"bytes"
 	"encoding/binary"
 	"errors"
@@ -86,3 +87,24 @@ func NewFatal(sqlState, text, detail string) *pgproto3.ErrorResponse {
 		Severity: "FATAL", SeverityUnlocalized: "FATAL", Code: sqlState, Message: text, Detail: detail,
 	}
 }
+
+// Copy copies the next size bytes.
+func Copy(to *bufio.Writer, from *bufio.Reader, size int) error {
+	for size > 0 {
+		part, err := from.Peek(max(1, min(size, from.Buffered())))
+		if err == nil {
+			_, err = to.Write(part)
+		}
+		if err != nil {
+			return err
+		}
+		discarded, _ := from.Discard(len(part))
+		size -= discarded
+	}
+	return nil
+}
+
+// ReaderFunc is a function that implements io.Reader.
+type ReaderFunc func([]byte) (int, error)
+
+func (f ReaderFunc) Read(p []byte) (int, error) { return f(p) }

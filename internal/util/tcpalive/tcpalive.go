@@ -40,12 +40,9 @@ func Watch(conn *net.TCPConn, timeout time.Duration) error {
 	if err := conn.SetKeepAliveConfig(keepalives); err != nil {
 		return fmt.Errorf("could not enable TCP keepalives: %w", err)
 	}
-	raw, _ := conn.SyscallConn() // Only a nil connection has none.
 	var check func()
 	check = func() {
-		var info *unix.TCPInfo
-		_ = raw.Control(func(fd uintptr) { info, _ = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) })
-		switch {
+		switch info := readInfo(conn); {
 		case info == nil: // The connection is closed.
 		case hasVanished(info, timeout):
 			_ = conn.SetLinger(0) // The kernel must not deliver the pending data later.
@@ -56,6 +53,21 @@ func Watch(conn *net.TCPConn, timeout time.Duration) error {
 	}
 	time.AfterFunc(interval, check)
 	return nil
+}
+
+// readInfo returns nil if the connection is closed.
+func readInfo(conn *net.TCPConn) (info *unix.TCPInfo) {
+	raw, _ := conn.SyscallConn() // Only a nil connection has none.
+	_ = raw.Control(func(fd uintptr) { info, _ = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) })
+	return info
+}
+
+// CountRetransmissions returns how many segments conn has sent again since it was opened.
+func CountRetransmissions(conn *net.TCPConn) uint32 {
+	if info := readInfo(conn); info != nil {
+		return info.Total_retrans
+	}
+	return 0
 }
 
 // hasVanished reports whether the peer has left retransmissions or window probes unanswered. Silence alone proves

@@ -6,6 +6,7 @@ package tlspolicy
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"slices"
 	"strings"
 	"time"
@@ -30,6 +31,16 @@ func RestrictClient(c *tls.Config, r *Revocations) *tls.Config {
 		}
 	}
 	return Restrict(c)
+}
+
+// FindCertificates returns the valid certificates in a PEM file, and skips its other content as OpenSSL does.
+func FindCertificates(file []byte) (found []*x509.Certificate) {
+	for block, rest := pem.Decode(file); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
+			found = append(found, c)
+		}
+	}
+	return found
 }
 
 // CheckRoots returns an error if the issuer of a current CA is not among the CAs. OpenSSL trusts only a chain that

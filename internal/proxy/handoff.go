@@ -1,0 +1,126 @@
+package proxy
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/proxy/login"
+	"matriarch/internal/proxy/session"
+	"matriarch/internal/proxy/wire"
+	"matriarch/internal/util/poll"
+)
+
+const (
+	// handoffTimeout is how long a gateway may take to receive a session.
+	handoffTimeout = 10 * time.Second
+	// obstacleWait is how long a session that is in use may take to get rid of an obstacle, such as an advisory lock.
+	obstacleWait, obstacleInterval = 5 * time.Second, 100 * time.Millisecond
+	// followDelay lets the gateways learn of a new primary before they choose a node for its sessions.
+	followDelay = time.Second
+)
+
+// resumption is the first packet of a handoff. The session's startup packet and its state follow. The proxies of two
+// releases exchange it, so fields may be added but must not change.
+type resumption struct {
+	Ticket login.Ticket `json:"ticket"`
+	Group  fsm.GroupID  `json:"group"`
+	Epoch  fsm.Epoch    `json:"epoch,omitzero"` // zero for a reader
+}
+
+// leaveAfter makes the session leave this proxy between two transactions once trigger has ended, unless stop is called
+// before. The session of a verifying gateway is handed off if it can be. Any other ends with the given detail.
+func (c *movableConn) leaveAfter(trigger context.Context, detail string) (stop func() bool) {
+	return context.AfterFunc(trigger, func() {
+		for began := time.Now(); c.isFromGateway && !c.session.Detach(c.ctx, c.l.handoffs); {
+			if c.session.IdleFor() > minIdleTime || time.Since(began) > obstacleWait ||
+				!poll.Sleep(c.ctx, obstacleInterval) {
+				break
+			}
+		}
+		c.session.Dismiss(c.ctx, detail)
+	})
+}
+
+// followPrimary hands off a session that has moved to another host, so that the gateway can connect it there.
+func (c *movableConn) followPrimary(next *assignment) {
+	if c.isFromGateway && !next.IsLocal {
+		go func() {
+			if poll.Sleep(next.ctx, followDelay) {
+				c.session.Detach(next.ctx, c.l.handoffs)
+			}
+		}()
+	}
+}
+
+// sendHandoff gives a detached session to its gateway, with all that the client has sent since its last transaction.
+func (c *movableConn) sendHandoff() error {
+	state, fromClient, err := c.session.Export()
+	if err != nil {
+		return err
+	}
+	setDeadline(c.ctx, c.client, time.Now().Add(handoffTimeout))
+	if _, err := c.stream.Write(wire.NewMessage(wire.TypeLeaving, nil)); err != nil {
+		return err
+	}
+	unread, err := io.ReadAll(io.LimitReader(fromClient, wire.MaxHandoffSize)) // The gateway rejects that much.
+	if err != nil {
+		return err
+	}
+	first, _ := json.Marshal(resumption{c.credential.IssueTicket(time.Now()), c.assigned.Group, c.assigned.Epoch})
+	handoff := slices.Concat(newPacket(codeResume, first), c.packet.raw, wire.NewMessage(wire.TypeState, state))
+	messages := append(wire.NewMessage(wire.TypeHandoff, handoff), wire.NewMessage(wire.TypeUnread, unread)...)
+	_, err = c.stream.Write(messages)
+	return err
+}
+
+// readResumption decodes the current packet, and reads the startup packet that follows.
+func (c *movableConn) readResumption() (err error) {
+	c.resumption = new(resumption)
+	if json.Unmarshal(c.packet.raw[packetHeaderLen:], c.resumption) != nil {
+		return errMalformed
+	}
+	c.packet, err = readPacket(c.stream)
+	if err == nil && c.packet.packetKind != wantSession {
+		return errMalformed
+	}
+	return err
+}
+
+// checkServer returns an error unless the session may continue on a server. As in a move, it survives no failover.
+func (r *resumption) checkServer(t Target) error {
+	switch {
+	case r == nil:
+		return nil
+	case t.Group != r.Group || t.Epoch.Less(r.Epoch) || t.IsOpening:
+		return errors.New("the server belongs to another group, or is not ready for the session")
+	case r.Epoch.Less(t.Epoch) && t.PromotedBy == "":
+		return fmt.Errorf("%w: %w", errClient, refuseResumption(errors.New("the primary has failed meanwhile")))
+	}
+	return nil
+}
+
+// resume restores a session whose ticket the server has accepted. Only then does it read the state, which may be large.
+func (c *movableConn) resume(server session.Server) error {
+	setDeadline(c.ctx, c.client, time.Now().Add(c.l.StartupTimeout))
+	state, err := wire.Read(c.stream, wire.MaxHandoffSize)
+	if err != nil {
+		return err
+	}
+	setDeadline(c.ctx, c.client, time.Time{})
+	err = c.session.Resume(server.Lifetime, server, state.Body())
+	if session.PreventsResumption(err) {
+		return refuseResumption(err)
+	}
+	return err // The gateway tries again after any error but a refusal.
+}
+
+func refuseResumption(cause error) login.Refusal {
+	encoded, _ := NewHandoffFailure(cause.Error()).Encode(nil) // This fails only for a message of 1 GB.
+	return login.Refusal{Message: encoded}
+}

@@ -1,0 +1,272 @@
+package proxy
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/stretchr/testify/require"
+
+	"matriarch/fsm"
+	"matriarch/internal/proxy/session"
+	"matriarch/internal/proxy/wire"
+	"matriarch/transport/pki"
+)
+
+// RunGateway runs a verifying gateway for the proxies on 127.0.0.1 and 127.0.0.2.
+var RunGateway func(ctx context.Context, listen string, port uint16, cas []string, log *slog.Logger) error
+
+const gatewayIP = "127.0.0.3"
+
+// gatewayLab adds a gateway and a second node's proxy to a moveLab. Its sessions begin at the first proxy.
+type gatewayLab struct {
+	*moveLab
+	second *secondNode
+}
+
+// secondNode serves the lab's server on 127.0.0.2. From the second epoch on, it counts as that server's host.
+type secondNode struct {
+	*moveLab
+	ownProxy        *Proxy
+	ownCertificates atomic.Pointer[Certificates]
+}
+
+func (n *secondNode) Targets(k Kind) []Target {
+	targets := n.moveLab.Targets(k)
+	for i := range targets {
+		targets[i].IsLocal = targets[i].Epoch.N > 1
+	}
+	return targets
+}
+
+func (n *secondNode) Certificates(ctx context.Context) *Certificates {
+	if own := n.ownCertificates.Load(); own != nil {
+		return own
+	}
+	return n.moveLab.Certificates(ctx)
+}
+
+func (l *moveLab) port() int { return l.proxy.listeners[0].tcp.Addr().(*net.TCPAddr).Port }
+
+func startGatewayLab(t *testing.T, setup string) *gatewayLab {
+	l := &gatewayLab{moveLab: startMoveLab(t, setup, "localhost")}
+	l.second = &secondNode{moveLab: l.moveLab}
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	running.Go(func() {
+		log := slog.New(slog.NewTextHandler(l.proxyLog, nil))
+		if err := RunGateway(t.Context(), gatewayIP, uint16(l.port()), l.certificates.Load().caKeys, log); err != nil {
+			t.Error(err)
+		}
+	})
+	l.awaitLog("new connections go to a node")
+	return l
+}
+
+func (l *gatewayLab) awaitLog(text string) {
+	l.t.Helper()
+	l.server.Eventually(text, func(context.Context) bool { return strings.Contains(l.readProxyLog(), text) })
+}
+
+func (l *gatewayLab) startSecondProxy() {
+	listener := l.proxy.listeners[0].Listener
+	listener.Addr = fmt.Sprint("127.0.0.2:", l.port())
+	p, err := New(Config{
+		Source: l.second, MoveSource: l.second, Log: slog.New(slog.DiscardHandler), Listeners: []Listener{listener},
+	})
+	l.must(err)
+	l.second.ownProxy = p
+	ended := make(chan error)
+	go func() { ended <- p.Run(l.t.Context()) }()
+	l.t.Cleanup(func() { l.must(<-ended) })
+}
+
+func (l *gatewayLab) connect(options string, statements ...string) *pgconn.PgConn {
+	l.t.Helper()
+	return l.moveLab.connect("host="+gatewayIP+" "+options, statements...)
+}
+
+// awaitSessions waits until the two proxies have these numbers of sessions.
+func (l *gatewayLab) awaitSessions(first, second int) {
+	l.t.Helper()
+	l.server.Eventually(fmt.Sprint("the proxies have ", first, " and ", second, " sessions"), func(context.Context) bool {
+		return len(l.proxy.ListSessions().Sessions) == first && len(l.second.ownProxy.ListSessions().Sessions) == second
+	})
+}
+
+func TestSessionsLeaveAStoppingNode(t *testing.T) {
+	l := startGatewayLab(t, "CREATE TABLE t (n int); CREATE ROLE trusted LOGIN; CREATE ROLE clerk; GRANT clerk TO app")
+	stateful := l.connect("sslmode=disable client_encoding=LATIN1",
+		"SET app.tenant = '\xe4'", "SET work_mem = '7MB'", "SET ROLE clerk")
+	_, err := stateful.Prepare(t.Context(), "double", "SELECT 2 * $1::int", nil)
+	require.NoError(t, err)
+	trusted, direct := l.connect("user=trusted"), l.connect("sslnegotiation=direct")
+	open, listening := l.connect("", "BEGIN", "INSERT INTO t VALUES (0)"), l.connect("", "LISTEN news")
+
+	l.startSecondProxy()
+	l.proxy.Drain()
+	l.expect("a session that cannot move", l.awaitEnd(listening), nodeIsStopping)
+	l.awaitSessions(1, 3)
+	l.expect("the open transaction", l.query(open, "COMMIT"), "COMMIT")
+	l.awaitSessions(0, 4)
+
+	l.expect("the state", l.query(stateful,
+		"SELECT concat_ws(' ', current_setting('app.tenant'), current_setting('work_mem'), current_user)"),
+		"\xe4 7MB clerk")
+	doubled := stateful.ExecPrepared(t.Context(), "double", [][]byte{[]byte("21")}, nil, nil).Read()
+	l.expect("the prepared statement", describeResult(doubled), "42")
+	l.expect("a login by trust", l.query(trusted, "SELECT current_user"), "trusted")
+	l.expect("the committed row", l.query(direct, "SELECT count(*) FROM t"), "1")
+	l.expect("the backends", l.runAsSuperuser("SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'"), "3")
+
+	const longQuery = "SELECT pg_sleep(600)"
+	l.agentFault.Store(new(session.IsCancellable))
+	result := l.queryLater(open, longQuery)
+	l.awaitActive(longQuery)
+	require.NoError(t, open.CancelRequest(t.Context()))
+	l.expect("a cancel request with the key of the login", <-result, "SQLSTATE 57014")
+}
+
+// TestHandoffRunsEachStatementOnce hands off a client that never waits for an answer, so that many of its bytes are on
+// their way at that moment.
+func TestHandoffRunsEachStatementOnce(t *testing.T) {
+	l := startGatewayLab(t, "CREATE TABLE t (n int PRIMARY KEY)")
+	conn := l.connect("").Conn()
+	l.startSecondProxy()
+	padding := strings.Repeat("x", 3000)
+	sent := make(chan int, 1)
+	go func() {
+		n := 0
+		for ; len(l.second.ownProxy.ListSessions().Sessions) == 0; n++ {
+			if wire.Write(conn, &pgproto3.Query{String: fmt.Sprintf("INSERT INTO t VALUES (%d) --%s", n, padding)}) != nil {
+				break
+			}
+		}
+		_ = wire.Write(conn, &pgproto3.Query{String: "SELECT"})
+		sent <- n
+	}()
+	inserted := 0
+	for {
+		m, err := wire.Read(conn, 1<<10)
+		require.NoError(t, err)
+		require.NotEqualValues(t, 'E', m.Type(), "%v", m.AsError())
+		if m.Type() == 'T' {
+			break
+		}
+		if m.Type() == 'C' {
+			inserted++
+			l.proxy.Drain()
+		}
+	}
+	require.Equal(t, <-sent, inserted)
+	l.expect("the rows", l.runAsSuperuser("SELECT count(*) FROM t"), fmt.Sprint(inserted))
+}
+
+func TestSessionsFollowThePrimary(t *testing.T) {
+	l := startGatewayLab(t, "")
+	conn := l.connect("", "SET app.tenant = 'b'")
+	l.startSecondProxy()
+	l.park()
+	l.switchOver()
+	l.awaitSessions(0, 1)
+	l.expect("the parameter", l.query(conn, "SHOW app.tenant"), "b")
+}
+
+func TestHandoffIsRefused(t *testing.T) {
+	const notMoved = "SQLSTATE 57P01: The session could not move to another node: "
+	for name, c := range map[string]struct {
+		change func(*gatewayLab)
+		want   string
+	}{
+		"after a new password": {
+			func(l *gatewayLab) { l.runAsSuperuser("ALTER ROLE app PASSWORD 'other'") }, "SQLSTATE 28P01",
+		},
+		"after a new default": {
+			func(l *gatewayLab) { l.runAsSuperuser("ALTER ROLE app SET work_mem = '9MB'") }, notMoved + "the parameters",
+		},
+		"after a failover": {
+			func(l *gatewayLab) {
+				l.target.Epoch = fsm.Epoch{Inc: 1, N: 2}
+				l.set(Primary, l.target)
+			},
+			notMoved + "the primary has failed",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := startGatewayLab(t, "")
+			conn := l.connect("")
+			l.proxy.Drain()
+			l.server.Eventually("the gateway has the session", func(context.Context) bool {
+				return len(l.proxy.ListSessions().Sessions) == 0
+			})
+			c.change(l)
+			l.startSecondProxy()
+			l.expect("the session", l.awaitEnd(conn), c.want)
+		})
+	}
+}
+
+func issueCertificates(t *testing.T, ca *pki.CA, trusted ...[]byte) *Certificates {
+	cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: "b", Hosts: []string{"localhost"}}, time.Now())
+	require.NoError(t, err)
+	files := CertificateFiles{Cert: string(cert), Key: string(key), CAs: string(ca.CertPEM())}
+	for _, other := range trusted {
+		files.CAs += string(other)
+	}
+	certificates, err := files.Parse()
+	require.NoError(t, err)
+	return certificates
+}
+
+// TestGatewayTrustsOnlyTheClustersCAs lets the second node present the cluster's CA, with a certificate of another.
+func TestGatewayTrustsOnlyTheClustersCAs(t *testing.T) {
+	l := startGatewayLab(t, "")
+	conn := l.connect("")
+	next, err := pki.NewCA("test", time.Now())
+	require.NoError(t, err)
+	l.second.ownCertificates.Store(issueCertificates(t, next, l.caPEM))
+	l.startSecondProxy()
+	l.proxy.Drain()
+	l.awaitLog("its certificate is not signed by the CA of --ca")
+	require.Empty(t, l.second.ownProxy.ListSessions().Sessions)
+
+	// In a rotation, the verified node first trusts the next CA.
+	rotating := *l.certificates.Load()
+	rotating.caKeys = l.second.ownCertificates.Load().caKeys
+	l.certificates.Store(&rotating)
+	l.awaitSessions(0, 1)
+	l.expect("the session", l.query(conn, "SELECT 1"), "1")
+	l.awaitLog("the cluster has a new CA")
+}
+
+func TestRuleForClientCertificatesSparesTheGateway(t *testing.T) {
+	l := startGatewayLab(t, "")
+	onlyForGateways := *l.certificates.Load()
+	onlyForGateways.isOnlyForGateways = true
+	l.certificates.Store(&onlyForGateways)
+	l.connect("")
+	l.moveLab.connect("")
+	require.Equal(t, 1, l.proxy.listeners[0].balancer.countPassThroughSessions(l.target.key()))
+}
+
+func TestClientThatLeavesDuringAPauseGetsNoError(t *testing.T) {
+	l := startMoveLab(t, "")
+	polite, abrupt := l.connect("sslmode=disable").Conn(), l.connect("sslmode=disable").Conn()
+	l.park()
+	require.NoError(t, wire.Write(polite, &pgproto3.Terminate{}))
+	require.NoError(t, abrupt.(*net.TCPConn).CloseWrite())
+	for _, conn := range []net.Conn{polite, abrupt} {
+		answer, err := io.ReadAll(conn)
+		require.NoError(t, err)
+		require.Empty(t, string(answer))
+	}
+}
