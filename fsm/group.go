@@ -30,7 +30,7 @@ type Group struct {
 	KeepUnhealthy    bool  `json:"keep_unhealthy,omitempty"`
 	Failsafe         bool  `json:"failsafe,omitempty"`
 	StayOnCrash      bool  `json:"stay_on_crash,omitempty"`
-	// AwaitsStandby means that an operator has set strict=auto while the primary committed alone. The next confirmed
+	// AwaitsStandby means that strict=auto took effect while the primary committed alone. The next confirmed
 	// synchronous set with a standby clears it.
 	AwaitsStandby bool `json:"awaits_standby,omitempty" since:"4"`
 	// StrictOff means strict=false. If neither this field nor Strict is set, strict has its default.

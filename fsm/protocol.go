@@ -173,6 +173,11 @@ func (c ProtocolSet) apply(e transition) Result {
 		return refuse("protocol version %d is not supported by every node:\nHINT: upgrade matriarch on %s first",
 			c.Version, strings.Join(old, ", "))
 	}
+	if e.Cluster.ActiveProtocol < StrictAutoProtocol && c.Version >= StrictAutoProtocol {
+		for id, g := range e.Groups {
+			e.Groups[id] = e.applyStrictAuto(g)
+		}
+	}
 	e.Cluster.ActiveProtocol = max(e.Cluster.ActiveProtocol, c.Version)
 	return done
 }

@@ -83,3 +83,14 @@ func TestGroupOfThreeCommitsAloneOnlyOnRequest(t *testing.T) {
 	s, _ = applyAll(t, s, strict("false"), ProtocolSet{4})
 	require.True(t, s.NeedsStandby(s.Groups[0]))
 }
+
+func TestFinishedUpgradeStopsCommitsOnOneHost(t *testing.T) {
+	s := newGroupOfThree(t)
+	s.Cluster.ActiveProtocol = 3
+	degraded, res := applyAll(t, s, SyncPropose{Epoch: ep(1)})
+	require.True(t, res.OK, res.Reason)
+	finished, res := applyAll(t, degraded, ProtocolSet{4})
+	require.True(t, res.OK, res.Reason)
+	require.True(t, finished.NeedsStandby(finished.Groups[0]))
+	require.False(t, degraded.Groups[0].AwaitsStandby, "readers share the previous state")
+}
