@@ -3,8 +3,14 @@ package routing
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
+	"matriarch/internal/local/env"
+	"matriarch/internal/proxy"
 	"matriarch/pgmanager"
+	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 func TestCanCommit(t *testing.T) {
@@ -36,4 +42,12 @@ func TestCanCommit(t *testing.T) {
 			t.Errorf("%s: got %t", name, got)
 		}
 	}
+}
+
+func TestSuspendedPrimaryIsNotConfirmed(t *testing.T) {
+	e := &env.Env{Router: rpc.NewRouter("c1", transport.NewRPCServer(nil), nil)}
+	HandleCalls(e, &pgmanager.Instance{}, nil, nil, func() bool { return true })
+	isConfirmed, err := proxy.CanCommit.Send(t.Context(), e.Router, fsm.Node{ID: "c1"}, currentEpoch)
+	require.NoError(t, err)
+	require.False(t, isConfirmed)
 }
