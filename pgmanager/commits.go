@@ -52,7 +52,7 @@ const commitStateSQL = `WITH activity AS MATERIALIZED (
 SELECT json_build_object(
 	'AwaitingStandby', (SELECT json_object_agg(pid, backend_xid) FROM activity WHERE wait_event = 'SyncRep'),
 	'WritingWAL', (SELECT json_object_agg(pid, backend_xid) FROM activity
-		WHERE backend_xid IS NOT NULL AND lower(wait_event) IN ('walwrite', 'walsync')),
+		WHERE backend_xid IS NOT NULL AND lower(wait_event) IN ('walwrite', 'walsync', 'walinitwrite', 'walinitsync')),
 	'IsStandby', flushed IS NULL,
 	'Flushed', flushed - '0/0',
 	'Replicated', CASE WHEN names = '' THEN flushed ELSE (

@@ -16,23 +16,29 @@ const (
 	ActivityTimeout = 500 * time.Millisecond
 	// commitGrace is how long a cancel request waits for a commit that waits for a standby.
 	commitGrace = time.Second
-	// walGrace is how long a cancel request waits for a write of WAL. It is short, because a bulk write on a slow disk
-	// looks like the flush of a commit.
-	walGrace         = 500 * time.Millisecond
+	// walGrace is how long a cancel request waits for a write of WAL. The flush of a commit has the same wait events
+	// as a bulk write, but a bulk write returns to other work in between, even on a slow disk.
+	walGrace         = 5 * time.Second
 	activityInterval = 10 * time.Millisecond
 )
 
-// AwaitCancellable waits for the commit that readActivity reports first, and returns AwaitsStandby if that commit still
-// waits after standbyGrace. A later transaction shows that commits complete, so the result is then IsCancellable.
+// AwaitCancellable waits for the commit that readActivity reports first. It returns AwaitsStandby if that commit has
+// waited for a standby for standbyGrace, or may still do so because its write of WAL outlasts walGrace. A later
+// transaction shows that commits complete, so the result is then IsCancellable.
 func AwaitCancellable(ctx context.Context, standbyGrace time.Duration, readActivity func() Reply) Answer {
 	began, first := time.Now(), readActivity()
+	deadline := began.Add(standbyGrace)
 	for activity := first; ; activity = readActivity() {
+		if activity.Answer == WritesWAL {
+			deadline = time.Now().Add(standbyGrace)
+		}
 		switch {
 		case activity.Answer != AwaitsStandby && activity.Answer != WritesWAL:
 			return activity.Answer
-		case activity.XID != first.XID, activity.Answer == WritesWAL && time.Since(began) >= walGrace:
+		case activity.XID != first.XID:
 			return IsCancellable
-		case activity.Answer == AwaitsStandby && time.Since(began) >= standbyGrace, !poll.Sleep(ctx, activityInterval):
+		case activity.Answer == WritesWAL && time.Since(began) >= walGrace,
+			activity.Answer == AwaitsStandby && !time.Now().Before(deadline), !poll.Sleep(ctx, activityInterval):
 			return AwaitsStandby
 		}
 	}
@@ -106,7 +112,9 @@ func (s *Session) readActivity(ctx context.Context, route Route, server Server) 
 	return activity
 }
 
-var awaitsStandbySQL = qualify("SELECT backend_xid FROM @pg_stat_get_activity($1) WHERE wait_event [=] 'SyncRep'")
+var commitWaitSQL = qualify(`SELECT backend_xid, wait_event FROM @pg_stat_get_activity($1)
+WHERE wait_event [=] 'SyncRep' OR backend_xid IS NOT NULL
+	AND @lower(wait_event) [=] ANY ('{walwrite,walsync,walinitwrite,walinitsync}')`)
 
 // readActivityAsClient stands in for an agent that does not answer. It repeats the client's login.
 func (s *Session) readActivityAsClient(ctx context.Context, route Route, address string, pid uint32) Reply {
@@ -128,11 +136,13 @@ func (s *Session) readActivityAsClient(ctx context.Context, route Route, address
 	}
 	defer other.close()
 	defer context.AfterFunc(ctx, other.close)()
-	switch rows, err := other.query(newQuery(awaitsStandbySQL, strconv.FormatUint(uint64(pid), 10))); {
+	switch rows, err := other.query(newQuery(commitWaitSQL, strconv.FormatUint(uint64(pid), 10))); {
 	case err != nil:
 		return Reply{}
-	case len(rows) > 0:
+	case len(rows) > 0 && string(rows[0][1]) == "SyncRep":
 		return Reply{Answer: AwaitsStandby, XID: string(rows[0][0])}
+	case len(rows) > 0:
+		return Reply{Answer: WritesWAL, XID: string(rows[0][0])}
 	}
 	return Reply{Answer: IsCancellable}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -23,12 +24,20 @@ const (
 	// maxDefaultsAge.
 	maxDefaultsAge  = 10 * time.Second
 	defaultsTimeout = time.Second
+	// maxQueryDelay exceeds the time after which a proxy gives up a primary that is cut off, by default 6 s at most.
+	maxQueryDelay = 7 * time.Second
+	// queryCheckPause is how long a session's queries are not withheld after one has waited in vain.
+	queryCheckPause = time.Minute
+
+	// abandonedWaitText begins PostgreSQL's warning. Citus relays it with nothing else that tells it from a RAISE.
+	abandonedWaitText = "canceling wait for synchronous replication"
 
 	stateResolutionUnknown = "08007"
-	detailWaiting          = "The commit cannot be canceled, and is still waiting for a synchronous standby."
+	detailWaiting          = "A commit cannot be canceled, and the command still waits for a standby or the disk."
 	detailUnconfirmed      = "The command has completed, but could not be confirmed to survive a failover."
 	detailUnchecked        = "The command could not be canceled safely, because the server's agent does not answer."
 	detailSecondPhase      = "Citus could not complete the commit on all nodes."
+	detailWorkerWait       = "The commit's wait for a synchronous standby was canceled on a Citus worker."
 )
 
 var errUnknownOutcome = errors.New("the outcome of the transaction is unknown")
@@ -42,15 +51,22 @@ type commitWatch struct {
 	hasError         bool
 	hasAbandonedWait bool // PostgreSQL has warned that it no longer waits for a standby.
 	hasFailedPhase   bool // Citus has warned that a node has not committed.
+	hasWorkerGivenUp bool // Citus has relayed a worker's warning that it no longer waits for a standby.
+
+	queryUnconfirmedAt time.Time // when a query last waited in vain; it outlasts a ReadyForQuery
 }
 
 // observe records a response, and reports whether a client could take it as the confirmation of a commit.
 func (w *commitWatch) observe(m wire.Message) (mayConfirmCommit bool) {
 	switch m.Type() {
 	case 'N':
-		routine := m.AsError().Routine // The text depends on lc_messages.
+		notice := m.AsError()
+		routine := notice.Routine // The text depends on lc_messages.
 		w.hasAbandonedWait = w.hasAbandonedWait || routine == "SyncRepWaitForLSN"
 		w.hasFailedPhase = w.hasFailedPhase || routine == "FinishRemoteTransactionCommit"
+		if routine == "DefaultCitusNoticeReceiver" && strings.HasPrefix(notice.Message, abandonedWaitText) {
+			w.hasWorkerGivenUp = true
+		}
 	case 'E':
 		w.hasError = true
 	case 's': // PortalSuspended
@@ -87,7 +103,7 @@ func (s *Session) checkSuccess(ctx context.Context, m wire.Message) error {
 		}
 	}
 	if m.Type() == 'Z' {
-		s.commits = commitWatch{isInBlock: m[len(m)-1] != 'I'}
+		s.commits = commitWatch{isInBlock: m[len(m)-1] != 'I', queryUnconfirmedAt: s.commits.queryUnconfirmedAt}
 	}
 	return nil
 }
@@ -100,6 +116,8 @@ func (s *Session) resolveDoubt(ctx context.Context) (detail string) {
 	s.mu.Unlock()
 	w := s.commits
 	switch {
+	case w.hasWorkerGivenUp: // After a failover, the worker's successor would confirm a commit that it does not have.
+		return detailWorkerWait
 	case w.hasFailedPhase && !mayBeCancelled:
 		return detailSecondPhase
 	case mayBeCancelled || w.hasAbandonedWait:
@@ -117,8 +135,12 @@ func (s *Session) resolveDoubt(ctx context.Context) (detail string) {
 	if s.server.HasWorkers && (w.hasWritten || w.hasQueried) {
 		questions = append(questions, AskSecondPhase)
 	}
-	if questions == nil || !s.checkHiddenWarnings(ctx, isSlow, pid) {
+	isSlowQuery := w.hasQueried && isSlow && !slices.Contains(questions, AskReplicated)
+	if questions == nil && !isSlowQuery || !s.checkHiddenWarnings(ctx, isSlow, pid) {
 		return ""
+	}
+	if isSlowQuery && !s.withholdQuery(ctx, pid) {
+		return detailUnconfirmed
 	}
 	for _, q := range questions {
 		// An agent of version 0.3.0 cannot confirm anything, and must not cost these sessions during an upgrade.
@@ -127,6 +149,21 @@ func (s *Session) resolveDoubt(ctx context.Context) (detail string) {
 		}
 	}
 	return ""
+}
+
+// withholdQuery waits for the standbys after a query that may have written, and reports whether the client may have
+// the result. Most queries only read, and must work without standbys, so that is also the case after maxQueryDelay.
+func (s *Session) withholdQuery(ctx context.Context, pid uint32) (mayPass bool) {
+	if time.Since(s.commits.queryUnconfirmedAt) < queryCheckPause {
+		return true
+	}
+	limited, cancel := context.WithTimeout(ctx, maxQueryDelay)
+	defer cancel()
+	if s.awaitConfirmation(limited, AskReplicated, pid) != NoAnswer {
+		return true
+	}
+	s.commits.queryUnconfirmedAt = time.Now()
+	return errors.Is(limited.Err(), context.DeadlineExceeded)
 }
 
 // checkHiddenWarnings reports whether the session's client_min_messages may suppress warnings.

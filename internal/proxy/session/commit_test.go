@@ -20,6 +20,10 @@ func TestFailedSecondPhaseIsNoSuccess(t *testing.T) {
 	complete := func(tag string) pgproto3.Message { return &pgproto3.CommandComplete{CommandTag: []byte(tag)} }
 	type messages = []pgproto3.Message
 	warning := &pgproto3.NoticeResponse{Routine: "FinishRemoteTransactionCommit"}
+	abandoned := &pgproto3.NoticeResponse{
+		Routine: "DefaultCitusNoticeReceiver", Message: "canceling wait for synchronous replication due to user request",
+	}
+	raised := &pgproto3.NoticeResponse{Routine: abandoned.Routine, Message: "the stock is low"}
 	begin, commit := complete("BEGIN"), complete("COMMIT")
 	insert, ready := complete("INSERT 0 2"), &pgproto3.ReadyForQuery{TxStatus: 'I'}
 	for name, c := range map[string]struct {
@@ -36,6 +40,8 @@ func TestFailedSecondPhaseIsNoSuccess(t *testing.T) {
 		"hidden, old agent": {messages{insert, ready}, nil, HidesWarnings, IsUnsupported},
 		"hidden, a query":   {nil, messages{complete("SELECT 1"), ready}, HidesWarnings, NoAnswer},
 		"hidden, a portal":  {messages{&pgproto3.PortalSuspended{}}, messages{ready}, HidesWarnings, NoAnswer},
+		"worker's wait":     {messages{abandoned}, messages{insert, ready}, ShowsWarnings, IsConfirmed},
+		"worker's RAISE":    {messages{raised, insert, ready}, nil, ShowsWarnings, NoAnswer},
 		"no agent":          {messages{insert, ready}, nil, NoAnswer, NoAnswer},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -86,7 +92,7 @@ func TestCancelEndsSessionOnlyForOneWaitingCommit(t *testing.T) {
 		isForwarded bool
 	}{
 		"one commit": {AwaitsStandby, 0, false}, "many commits": {AwaitsStandby, 1, true},
-		"a bulk write": {WritesWAL, 0, true},
+		"a flush that hangs": {WritesWAL, 0, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s, xid, isForwarded := New(nil, "", ""), 0, false
@@ -98,6 +104,68 @@ func TestCancelEndsSessionOnlyForOneWaitingCommit(t *testing.T) {
 			s.Cancel(t.Context(), nil, func(string, []byte, func()) { isForwarded = true })
 			require.Equal(t, c.isForwarded, isForwarded, name)
 			require.Equal(t, !c.isForwarded, s.hasEnded, name)
+		})
+	}
+}
+
+func TestCancelWaitsForSlowWriteOfWAL(t *testing.T) {
+	for name, c := range map[string]struct {
+		next        Answer
+		lasts       time.Duration
+		isForwarded bool
+		hasEnded    bool
+	}{
+		"a bulk write":               {IsCancellable, time.Hour, true, false},
+		"a commit without a standby": {AwaitsStandby, time.Hour, false, true},
+		"a commit with a standby":    {AwaitsStandby, commitGrace / 2, false, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s, flushedAt, isForwarded := New(nil, "", ""), time.Now().Add(2*time.Second), false
+			s.interrupt = func() {}
+			s.server.Agent = func(context.Context, Question, uint32) Reply {
+				if time.Now().Before(flushedAt) {
+					return Reply{Answer: WritesWAL}
+				}
+				if time.Since(flushedAt) > c.lasts {
+					s.progress.onReadyForQuery('I')
+				}
+				return Reply{Answer: c.next}
+			}
+			s.Cancel(t.Context(), nil, func(string, []byte, func()) { isForwarded = true })
+			require.False(t, time.Now().Before(flushedAt), name)
+			require.Equal(t, c.isForwarded, isForwarded, name)
+			require.Equal(t, c.hasEnded, s.hasEnded, name)
+		})
+	}
+}
+
+func TestSlowQueryWithHiddenWarningsWaitsBriefly(t *testing.T) {
+	for name, c := range map[string]struct {
+		defaults, replicated Answer
+		roleLasts, delay     time.Duration
+		want                 string
+	}{
+		"warnings are shown": {ShowsWarnings, NoAnswer, time.Hour, 0, ""},
+		"replicated":         {HidesWarnings, IsConfirmed, time.Hour, 0, ""},
+		"standbys are away":  {HidesWarnings, NoAnswer, time.Hour, maxQueryDelay, ""},
+		"replaced":           {HidesWarnings, NoAnswer, 3 * time.Second, 3 * time.Second, detailUnconfirmed},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s, began := New(nil, "", ""), time.Now()
+			s.interrupt = func() {}
+			lifetime, cancel := context.WithTimeout(t.Context(), c.roleLasts)
+			defer cancel()
+			s.server.Lifetime = lifetime
+			s.server.Agent = func(_ context.Context, q Question, _ uint32) Reply {
+				return Reply{Answer: map[Question]Answer{AskWarnings: c.defaults, AskReplicated: c.replicated}[q]}
+			}
+			var responses bytes.Buffer
+			selected := &pgproto3.CommandComplete{CommandTag: []byte("SELECT 1")}
+			require.NoError(t, wire.Write(&responses, selected, &pgproto3.ReadyForQuery{TxStatus: 'I'}, selected))
+			s.toClient, s.fromServer = bufio.NewWriter(io.Discard), bufio.NewReader(&responses)
+			_ = s.forwardResponses(t.Context(), nil)
+			require.Equal(t, c.want, s.unknownOutcome, name)
+			require.Equal(t, c.delay, time.Since(began), name)
 		})
 	}
 }
