@@ -24,7 +24,7 @@ const (
 	// maxDefaultsAge.
 	maxDefaultsAge  = 10 * time.Second
 	defaultsTimeout = time.Second
-	// maxQueryDelay exceeds the time after which a proxy gives up a primary that is cut off, by default 6 s at most.
+	// maxQueryDelay exceeds the time after which a proxy gives up a primary that is cut off, by default about 6 s.
 	maxQueryDelay = 7 * time.Second
 	// queryCheckPause is how long a session's queries are not withheld after one has waited in vain.
 	queryCheckPause = time.Minute
