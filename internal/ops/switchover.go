@@ -2,13 +2,11 @@ package ops
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
-	"matriarch/internal/proxy"
 	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 )
@@ -106,32 +104,4 @@ func CheckHost(s *fsm.State, candidate fsm.NodeID) error {
 			s.Label(s.Nodes[candidate].Group).Flag())
 	}
 	return nil
-}
-
-// ProxyReport lists the sessions of one node's proxy that cannot move to the next primary.
-type ProxyReport struct {
-	Node          string `json:"node"`
-	MovesSessions bool   `json:"moves_sessions"`
-	Error         string `json:"error,omitempty"` // why the sessions are unknown
-	proxy.HoldResult
-}
-
-// FetchProxyReports asks all proxies of a group concurrently. It returns nil if none of them is in mode move.
-func (r *Runner) FetchProxyReports(ctx context.Context, s *fsm.State, q proxy.SessionQuery) []ProxyReport {
-	nodes := s.ProxiesTo(q.Group)
-	if !slices.ContainsFunc(nodes, func(n fsm.Node) bool { return n.Proxy.MovesSessions }) {
-		return nil
-	}
-	return queryNodes(nodes, func(n fsm.Node) ProxyReport {
-		report := ProxyReport{Node: n.Name, MovesSessions: n.Proxy.MovesSessions}
-		if !report.MovesSessions {
-			return report
-		}
-		var err error
-		report.HoldResult, err = proxy.ListUnmovable.Send(ctx, r.Client, n, q)
-		if err != nil {
-			report.Error = err.Error()
-		}
-		return report
-	})
 }

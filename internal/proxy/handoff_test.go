@@ -19,6 +19,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/proxy/session"
 	"matriarch/internal/proxy/wire"
+	"matriarch/test/harness/pgserver"
 	"matriarch/transport/pki"
 )
 
@@ -58,7 +59,11 @@ func (n *secondNode) Certificates(ctx context.Context) *Certificates {
 func (l *moveLab) port() int { return l.proxy.listeners[0].tcp.Addr().(*net.TCPAddr).Port }
 
 func startGatewayLab(t *testing.T, setup string) *gatewayLab {
-	l := &gatewayLab{moveLab: startMoveLab(t, setup, "localhost")}
+	return addGateway(startMoveLab(t, setup, "localhost"))
+}
+
+func addGateway(lab *moveLab) *gatewayLab {
+	l, t := &gatewayLab{moveLab: lab}, lab.t
 	l.second = &secondNode{moveLab: l.moveLab}
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
@@ -179,6 +184,36 @@ func TestSessionsFollowThePrimary(t *testing.T) {
 	l.switchOver()
 	l.awaitSessions(0, 1)
 	l.expect("the parameter", l.query(conn, "SHOW app.tenant"), "b")
+}
+
+func TestReaderDoesNotGoBackInTime(t *testing.T) {
+	standby := pgserver.New(t, labLogin)
+	l := addGateway(startLabOfKind(t, Standby, "CREATE TABLE t (n int)", "localhost", standby.IP))
+	standby.CloneOf(l.server)
+	onStandby := standby.Session("postgres").PgConn()
+	l.query(onStandby, "SELECT pg_wal_replay_pause()")
+	l.runAsSuperuser("INSERT INTO t VALUES (1)")
+	reader := l.connect("")
+	const count = "SELECT count(*) || ' ' || pg_is_in_recovery() FROM t"
+	l.expect("the last resort", l.query(reader, count), "1 false")
+
+	l.target.IsLastResort = true
+	l.set(Standby, l.target, Target{Node: "b", Addr: buildAddress(standby)})
+	standby.Eventually("the reader has logged in", func(context.Context) bool {
+		return l.query(onStandby, "SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'") == "1"
+	})
+	result := l.queryLater(reader, count)
+	standby.Eventually("the proxy waits for the replay", func(context.Context) bool {
+		return l.query(onStandby, "SELECT count(*) FROM pg_stat_activity WHERE usename = 'app' AND "+
+			"query LIKE '%pg_last_wal_replay_lsn%'") == "1"
+	})
+	l.query(onStandby, "SELECT pg_wal_replay_resume()")
+	l.expect("the standby", <-result, "1 true")
+	for node, want := range map[fsm.NodeID]int{"a": 0, "b": 1} {
+		readers, err := l.proxy.Hold(t.Context(), HoldRequest{Action: CountReaders, Candidate: node})
+		require.NoError(t, err)
+		require.Equal(t, want, readers.Busy, node)
+	}
 }
 
 func TestHandoffIsRefused(t *testing.T) {

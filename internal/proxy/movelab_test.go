@@ -53,6 +53,10 @@ var labLogin = pgserver.Login{User: "postgres", Password: "secret"}
 
 // startMoveLab runs setup as the superuser. Every role has the password "secret".
 func startMoveLab(t *testing.T, setup string, standbyIPs ...string) *moveLab {
+	return startLabOfKind(t, Primary, setup, standbyIPs...)
+}
+
+func startLabOfKind(t *testing.T, kind Kind, setup string, standbyIPs ...string) *moveLab {
 	t.Parallel()
 	s := pgserver.New(t, labLogin)
 	l := &moveLab{source: newSource(), t: t, server: s}
@@ -79,7 +83,7 @@ func startMoveLab(t *testing.T, setup string, standbyIPs ...string) *moveLab {
 	l.must(err)
 	l.proxy, err = New(Config{
 		Source: l, MoveSource: l, Log: slog.New(slog.NewTextHandler(l.proxyLog, nil)), Listeners: []Listener{{
-			Kind: Primary, Addr: "127.0.0.1:0", MovesSessions: true, WaitLimit: time.Minute,
+			Kind: kind, Addr: "127.0.0.1:0", MovesSessions: true, WaitLimit: time.Minute,
 			StartupTimeout: time.Minute, ConnectTimeout: time.Minute, CustomParameters: []string{"my.listed"},
 		}},
 	})
@@ -88,7 +92,10 @@ func startMoveLab(t *testing.T, setup string, standbyIPs ...string) *moveLab {
 	go func() { ended <- l.proxy.Run(t.Context()) }()
 	t.Cleanup(func() { l.must(errors.Join(<-ended, l.proxyLog.Close())) })
 	l.target = Target{Node: "a", Addr: net.JoinHostPort(s.IP, strconv.Itoa(s.Port)), Epoch: fsm.Epoch{Inc: 1, N: 1}}
-	l.set(Primary, l.target)
+	if kind == Standby {
+		l.target.Epoch = fsm.Epoch{}
+	}
+	l.set(kind, l.target)
 	return l
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -104,6 +105,9 @@ func (a *actionPlan) switchover(ctx context.Context) error {
 	}
 	a.addEffect("Writes are interrupted, %s. Sessions on %s are terminated, unless a proxy moves them.",
 		wait, from.Name)
+	if o.At.IsZero() {
+		a.Effects = append(a.Effects, strings.Split(a.runner.DescribeSessionsToEnd(ctx, a.state, a.g.ID), "\n")[1:]...)
+	}
 	if warning := a.runner.UnloggedWarning(ctx, a.st, a.g.ID); warning != "" {
 		a.addEffect("%s", warning)
 	}

@@ -65,7 +65,7 @@ func (p operationPrinter) printOperation(ctx context.Context, g fsm.GroupID, op 
 			Proxies []ops.ProxyReport `json:"proxies,omitempty"`
 		}{op, op.Reason.String(), proxies}
 		_ = p.f.Print(worded, func(w tty.Stream) {
-			fmt.Fprintln(w, view.EndingText(op.Ending)+describeUnmovableSessions("Ended", proxies))
+			fmt.Fprintln(w, view.EndingText(op.Ending)+ops.DescribeUnmovableSessions("Ended", proxies))
 			var heldMS int64
 			for _, r := range proxies {
 				heldMS = max(heldMS, r.HeldMS)
@@ -82,32 +82,6 @@ func (p operationPrinter) printOperation(ctx context.Context, g fsm.GroupID, op 
 	group := p.state.Label(g)
 	_ = p.f.Done("%s%s scheduled for %s; 'matriarch list' shows it, and 'matriarch %[1]s%[4]s --cancel' cancels it",
 		op.Kind, group.Of(), render.Time(op.Due), group.Flag())
-}
-
-// describeUnmovableSessions returns a labeled line for each reported session. Every line begins with a newline.
-func describeUnmovableSessions(label string, reports []ops.ProxyReport) string {
-	var text []byte
-	for _, r := range reports {
-		switch {
-		case !r.MovesSessions:
-			text = fmt.Appendf(text, "\n%s: any session through %s, whose proxy is in mode pass", label, r.Node)
-		case r.Error != "":
-			text = fmt.Appendf(text, "\nNo report from the proxy of %s, so the outcome for its sessions is unknown: %s",
-				r.Node,
-				r.Error)
-		}
-		slices.SortFunc(r.Unmovable, func(a, b proxy.UnmovableSession) int { return cmp.Compare(a.PID, b.PID) })
-		for _, u := range r.Unmovable {
-			text = fmt.Appendf(text, "\n%s: process %d (user %q, database %q, from %s through %s): %s", label, u.PID,
-				u.User, u.Database, u.Client, r.Node, u.Reason)
-		}
-		if r.Unlisted > 0 {
-			text = fmt.Appendf(text, "\n%s: %d unnamed through %s, such as sessions that pass through", label,
-				r.Unlisted,
-				r.Node)
-		}
-	}
-	return string(text)
 }
 
 // describePrimaryChange returns a text that names the group's current primary and the standby that will replace it,

@@ -12,7 +12,6 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
-	"matriarch/internal/proxy"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
@@ -85,18 +84,17 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	if !o.At.IsZero() {
 		when = ", at " + render.Time(o.At)
 	}
-	var unmovable []ops.ProxyReport
+	var sessions string
 	for _, n := range plan.Servers {
 		if g := st.State.Groups[n.Group]; g.Lease.Holder == n.ID {
 			effect = describeClientPause(st.State, g, fsm.Restart, o.Force)
 			f.Ops.WarnOfUnloggedRestart(c.Context, st, g.ID)
 			if o.At.IsZero() {
-				query := proxy.SessionQuery{Group: g.ID}
-				unmovable = append(unmovable, f.Ops.FetchProxyReports(c.Context, st.State, query)...)
+				sessions += f.Ops.DescribeSessionsToEnd(c.Context, st.State, g.ID)
 			}
 		}
 	}
-	effect += describeUnmovableSessions("Would end", unmovable)
+	effect += sessions
 	order := strings.Join(plan.ServerNames(), ", then ")
 	if err := f.Ops.Confirm(fmt.Sprintf("PostgreSQL will restart on %s%s.\n%s", order, when, effect)); err != nil {
 		return err

@@ -13,7 +13,6 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
-	"matriarch/internal/proxy"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 )
@@ -98,11 +97,11 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 			return fmt.Errorf("the switchover would be refused: %w", err)
 		}
 		warnOfHost(f, st.State, to)
-		proxies := f.Ops.FetchProxyReports(c.Context, st.State, proxy.SessionQuery{Group: g.ID})
+		sessions := f.Ops.DescribeSessionsToEnd(c.Context, st.State, g.ID)
 		return f.Done("%s would switch over from %s to %s; nothing was changed\n%s",
 			st.State.Label(g.ID).String(), cmp.Or(st.State.Name(g.Lease.Holder), "no primary"),
 			st.State.Name(to),
-			describeClientPause(st.State, g, fsm.Switchover, o.Force)+describeUnmovableSessions("Would end", proxies))
+			describeClientPause(st.State, g, fsm.Switchover, o.Force)+sessions)
 	}
 	if o.Force || !o.At.IsZero() {
 		likely, _ := decide.ChooseSwitchoverCandidate(st.State, g, o.Candidate, st.SinceKeepalive)
@@ -110,8 +109,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	question := switchoverQuestion(st, g, plan.Operation)
 	if o.At.IsZero() {
-		question += describeUnmovableSessions("Would end", f.Ops.FetchProxyReports(c.Context, st.State,
-			proxy.SessionQuery{Group: g.ID}))
+		question += f.Ops.DescribeSessionsToEnd(c.Context, st.State, g.ID)
 	}
 	if err := f.Ops.Confirm(question); err != nil {
 		return err
