@@ -27,8 +27,9 @@ func ConnectAsGateway(ctx context.Context, tcp *net.TCPConn, config *tls.Config)
 
 // ClientRequest is the beginning of a client's connection to a gateway.
 type ClientRequest struct {
-	Conn   net.Conn // has TLS if the client has asked for it
-	Packet []byte   // a StartupMessage or a CancelRequest
+	Conn      net.Conn // has TLS if the client has asked for it
+	Packet    []byte   // a StartupMessage or a CancelRequest
+	CancelKey []byte   // nil unless the packet is a CancelRequest
 	// IsPlainLogin means that the client wants a session without TLS.
 	IsPlainLogin bool
 }
@@ -41,14 +42,18 @@ func ReadClientRequest(tcp *net.TCPConn, config *tls.Config) (ClientRequest, err
 		_, _ = conn.Write([]byte{'N'}) // The next read fails too.
 		p, err = readPacket(conn)
 	}
-	isPlainLogin := p.packetKind == wantSession
+	request := ClientRequest{IsPlainLogin: p.packetKind == wantSession}
 	if err == nil && (p.packetKind == wantEncryption || p.packetKind == wantTLS) {
 		conn, p, err = acceptTLS(conn, p, config)
 	}
 	if err == nil && p.packetKind != wantSession && p.packetKind != wantCancel {
 		err = errMalformed
 	}
-	return ClientRequest{conn, p.raw, isPlainLogin}, err
+	if p.packetKind == wantCancel {
+		request.CancelKey = p.raw[packetHeaderLen:]
+	}
+	request.Conn, request.Packet = conn, p.raw
+	return request, err
 }
 
 // NewHandoffFailure returns the error that ends a session which could not continue at another proxy.

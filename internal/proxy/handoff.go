@@ -17,12 +17,12 @@ import (
 )
 
 const (
-	// handoffTimeout is how long a gateway may take to receive a session.
-	handoffTimeout = 10 * time.Second
-	// obstacleWait is how long a session that is in use may take to get rid of an obstacle, such as an advisory lock.
-	obstacleWait, obstacleInterval = 5 * time.Second, 100 * time.Millisecond
+	// obstacleWait is how long a session may take to get rid of an obstacle, such as a lock.
+	obstacleWait, obstacleInterval = 3 * time.Second, 250 * time.Millisecond
 	// followDelay lets the gateways learn of a new primary before they choose a node for its sessions.
 	followDelay = time.Second
+	// A session that begins within followWindow of a new primary may have chosen its node before the change.
+	followWindow = 2 * time.Second
 )
 
 // resumption is the first packet of a handoff. The session's startup packet and its state follow. The proxies of two
@@ -37,34 +37,34 @@ type resumption struct {
 // before. The session of a verifying gateway is handed off if it can be. Any other ends with the given detail.
 func (c *movableConn) leaveAfter(trigger context.Context, detail string) (stop func() bool) {
 	return context.AfterFunc(trigger, func() {
-		for began := time.Now(); c.isFromGateway && !c.session.Detach(c.ctx, c.l.handoffs); {
-			if c.session.IdleFor() > minIdleTime || time.Since(began) > obstacleWait ||
-				!poll.Sleep(c.ctx, obstacleInterval) {
-				break
-			}
-		}
+		c.detach(c.ctx)
 		c.session.Dismiss(c.ctx, detail)
 	})
 }
 
-// followPrimary hands off a session that has moved to another host, so that the gateway can connect it there.
-func (c *movableConn) followPrimary(next *assignment) {
-	if c.isFromGateway && !next.IsLocal {
+// followPrimary hands off a session whose new primary is on another host, so that the gateway can connect it there.
+func (c *movableConn) followPrimary(s *assignment) {
+	if c.isFromGateway && c.l.Kind == Primary && !s.IsLocal {
 		go func() {
-			if poll.Sleep(next.ctx, followDelay) {
-				c.session.Detach(next.ctx, c.l.handoffs)
+			if poll.Sleep(s.ctx, followDelay) {
+				c.detach(s.ctx)
 			}
 		}()
 	}
 }
 
+// detach returns when the session has ended or is detached, or when it is clear that it cannot be handed off.
+func (c *movableConn) detach(ctx context.Context) {
+	began := time.Now()
+	_ = poll.Until(ctx, obstacleInterval, func() (bool, error) {
+		return !c.isFromGateway || c.session.Detach(ctx, c.l.handoffs) || time.Since(began) > obstacleWait, nil
+	})
+}
+
 // sendHandoff gives a detached session to its gateway, with all that the client has sent since its last transaction.
 func (c *movableConn) sendHandoff() error {
-	state, fromClient, err := c.session.Export()
-	if err != nil {
-		return err
-	}
-	setDeadline(c.ctx, c.client, time.Now().Add(handoffTimeout))
+	state, fromClient := c.session.Export()
+	setDeadline(c.ctx, c.client, time.Time{}) // The client may take any time to read its last result.
 	if _, err := c.stream.Write(wire.NewMessage(wire.TypeLeaving, nil)); err != nil {
 		return err
 	}

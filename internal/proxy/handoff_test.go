@@ -103,7 +103,7 @@ func (l *gatewayLab) connect(options string, statements ...string) *pgconn.PgCon
 // awaitSessions waits until the two proxies have these numbers of sessions.
 func (l *gatewayLab) awaitSessions(first, second int) {
 	l.t.Helper()
-	l.server.Eventually(fmt.Sprint("the proxies have ", first, " and ", second, " sessions"), func(context.Context) bool {
+	l.server.Eventually(fmt.Sprint("the proxies' sessions are ", first, second), func(context.Context) bool {
 		return len(l.proxy.ListSessions().Sessions) == first && len(l.second.ownProxy.ListSessions().Sessions) == second
 	})
 }
@@ -152,7 +152,8 @@ func TestHandoffRunsEachStatementOnce(t *testing.T) {
 	go func() {
 		n := 0
 		for ; len(l.second.ownProxy.ListSessions().Sessions) == 0; n++ {
-			if wire.Write(conn, &pgproto3.Query{String: fmt.Sprintf("INSERT INTO t VALUES (%d) --%s", n, padding)}) != nil {
+			insert := &pgproto3.Query{String: fmt.Sprintf("INSERT INTO t VALUES (%d) --%s", n, padding)}
+			if wire.Write(conn, insert) != nil {
 				break
 			}
 		}
@@ -214,6 +215,39 @@ func TestReaderDoesNotGoBackInTime(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, readers.Busy, node)
 	}
+}
+
+func TestCancelRequestWaitsForTheHandoff(t *testing.T) {
+	l := startGatewayLab(t, "")
+	l.agentFault.Store(new(session.IsCancellable))
+	conn := l.connect("")
+	l.proxy.Drain()
+	l.awaitLog("no node can serve")
+	result := l.queryLater(conn, "SELECT pg_sleep(600)")
+	cancel, err := net.Dial("tcp", conn.Conn().RemoteAddr().String())
+	require.NoError(t, err)
+	defer cancel.Close()
+	require.NoError(t, wire.Write(cancel, &pgproto3.CancelRequest{ProcessID: conn.PID(), SecretKey: conn.SecretKey()}))
+	l.startSecondProxy()
+	l.expect("the query", <-result, "SQLSTATE 57014")
+}
+
+func TestIdleSessionOutwaitsALock(t *testing.T) {
+	l := startGatewayLab(t, "CREATE TABLE t (n int)")
+	conn := l.connect("")
+	_, err := conn.Prepare(t.Context(), "count", "SELECT count(*) FROM t", nil)
+	require.NoError(t, err)
+	l.startSecondProxy()
+	holder := l.server.Session("postgres").PgConn()
+	l.query(holder, "BEGIN; LOCK t")
+	l.proxy.Drain()
+	l.server.Eventually("the probe has given up", func(context.Context) bool {
+		return len(l.proxy.listeners[0].holds.list(func(c *movableConn, _ targetKey) bool {
+			return c.session.Status().Obstacle == session.LockObstacle
+		})) == 1
+	})
+	l.query(holder, "COMMIT")
+	l.awaitSessions(0, 1)
 }
 
 func TestHandoffIsRefused(t *testing.T) {

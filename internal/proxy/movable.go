@@ -137,6 +137,9 @@ func (c *movableConn) relay(server *login.Server, canMove bool) error {
 		defer c.leaveAfter(c.l.stopping, "The proxy's node is stopping. Connect again.")()
 		defer c.leaveAfter(c.assigned.unwanted, "Another server takes this port's sessions now. Connect again.")()
 	}
+	if canMove && time.Since(c.assigned.listedAt) < followWindow {
+		c.followPrimary(c.assigned)
+	}
 	err := c.session.Run(c.ctx, first, c)
 	status := c.session.Status()
 	if status.LoginFailure != nil {

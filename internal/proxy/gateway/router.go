@@ -26,6 +26,7 @@ type router struct {
 	trust           *trust
 	clientTLS       *tls.Config
 	allowsPlainText bool
+	handoffs        sync.Map // maps the cancel key of a session that waits for a node to the context of that wait
 
 	mu        sync.Mutex
 	nodes     []*node

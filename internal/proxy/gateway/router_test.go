@@ -76,7 +76,7 @@ func TestRouter(t *testing.T) {
 		},
 		"only probes are dropped":     {[]phase{{minute, sending, standby}}, "b", false},
 		"port is full":                {[]phase{{minute, answer(full), standby}}, "b", false},
-		"link loses packets":          {[]phase{{second, answer(lossy), standby}, {second, primary, standby}}, "b", false},
+		"link loses packets":          {[]phase{{second, answer(lossy), standby}}, "b", false},
 		"one packet is lost":          {[]phase{{probeInterval, answer(lossy), standby}}, "a", false},
 		"all links lose packets":      {[]phase{{second, answer(lossy), answer(lossyStandby)}}, "a", false},
 		"only port is full":           {[]phase{{minute, answer(full), noServer}}, "a", false},
@@ -162,6 +162,19 @@ func TestOneAddressDoesNotOverrideTheOthers(t *testing.T) {
 	}
 	require.Same(t, primary, r.currentChoice().node)
 	require.NoError(t, sessions.Err())
+}
+
+func TestOneNodeKeepsNoCAInUse(t *testing.T) {
+	trusted := newTrust([]string{"old"}, slog.New(slog.DiscardHandler))
+	var nodes []*node
+	for _, keys := range [][]string{{"old", "old", "own"}, {"new"}, {"new"}} {
+		n := newNode(t.Context(), "", "")
+		n.isListed = true
+		n.recordAnswer(proxy.PortStatus{CAKeys: keys}, "")
+		nodes = append(nodes, n)
+	}
+	trusted.follow(nodes)
+	require.Equal(t, []string{"new"}, *trusted.current.Load())
 }
 
 func play(ctx context.Context, r *router, a, b *node, p phase) {

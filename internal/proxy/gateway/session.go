@@ -13,6 +13,7 @@ import (
 
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/wire"
+	"matriarch/internal/util/poll"
 )
 
 const (
@@ -21,6 +22,8 @@ const (
 	startupTimeout = time.Minute
 	// resumeTimeout is how long a session that was handed off waits for a node, and outlasts a switchover's pause.
 	resumeTimeout = 30 * time.Second
+	// delayedCancelWait lets a query reach its backend, which would ignore an earlier cancel request.
+	delayedCancelWait = 50 * time.Millisecond
 
 	stateInvalidAuthorization = "28000"
 )
@@ -32,6 +35,7 @@ type session struct {
 	// request is what the next node gets first: the client's packet, or else a handoff.
 	request     []byte
 	isHandedOff bool
+	cancelKey   string // the process ID and secret key that the client has
 	unread      []byte // what the client has sent, and the last node has returned
 }
 
@@ -57,6 +61,7 @@ func (r *router) serveVerified(ctx context.Context, client *net.TCPConn) {
 		_ = wire.Write(first.Conn, refusal)
 		return
 	}
+	r.awaitHandoff(ctx, first.CancelKey)
 	s := &session{tcp: client, client: first.Conn, request: first.Packet}
 	for {
 		_ = client.SetDeadline(time.Time{})
@@ -73,12 +78,22 @@ func (r *router) serveVerified(ctx context.Context, client *net.TCPConn) {
 	}
 }
 
+// awaitHandoff delays a cancel request while no proxy has its session. The query that it means has waited as well.
+func (r *router) awaitHandoff(ctx context.Context, cancelKey []byte) {
+	if handoff, isRunning := r.handoffs.Load(string(cancelKey)); isRunning && cancelKey != nil {
+		<-handoff.(context.Context).Done()
+		poll.Sleep(ctx, delayedCancelWait)
+	}
+}
+
 // connectSession sends the session's request to a node. If a handoff fails for good, it tells the client why.
 func (r *router) connectSession(ctx context.Context, s *session) (l link, err error) {
 	if s.isHandedOff {
 		var cancel func()
 		ctx, cancel = context.WithTimeout(ctx, resumeTimeout)
 		defer cancel()
+		r.handoffs.Store(s.cancelKey, ctx)
+		defer r.handoffs.Delete(s.cancelKey)
 	}
 	var refusal wire.Message
 	err = r.tryNodes(ctx, s.tcp, func(attemptCtx context.Context, n *node) (err error) {
@@ -107,6 +122,8 @@ func (r *router) sendRequest(ctx context.Context, n *node, s *session) (l link, 
 	l.Conn, err = proxy.ConnectAsGateway(ctx, l.tcp, r.trust.buildConfig(n.host))
 	if err == nil {
 		_, err = l.Write(s.request)
+	} else if ctx.Err() == nil { // The watch may first have to report a new CA.
+		time.AfterFunc(lateAnswer, func() { n.setWatch(nil) })
 	}
 	if err == nil && s.isHandedOff {
 		refusal, err = awaitResumption(l)
@@ -184,6 +201,10 @@ func (s *session) forwardResponses(l link) (fromServer *bufio.Reader, err error)
 			return fromServer, err
 		}
 		size, err := wire.ParseSize(header)
+		if err == nil && header[0] == 'K' { // BackendKeyData
+			m, _ := fromServer.Peek(size) // Copy reports the error.
+			s.cancelKey = string(wire.Message(m).Body())
+		}
 		if err == nil {
 			err = wire.Copy(toClient, fromServer, size)
 		}

@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -74,21 +75,26 @@ func hasFingerprint(c *x509.Certificate, fingerprints []string) bool {
 		slices.Contains(fingerprints, pki.FingerprintDER(c.Raw))
 }
 
-// follow trusts the CAs that the answering nodes trust. A node that is away thus keeps no former CA in use.
+// follow trusts the CAs that half of the answering nodes trust. One node thus keeps no former CA in use.
 func (t *trust) follow(nodes []*node) {
-	var keys []string
+	answering, votes := 0, map[string]int{}
 	for _, n := range nodes {
 		if n.isAnswering() {
-			keys = append(keys, n.status.CAKeys...)
+			answering++
+			for _, key := range slices.Compact(slices.Sorted(slices.Values(n.status.CAKeys))) {
+				votes[key]++
+			}
 		}
 	}
+	maps.DeleteFunc(votes, func(_ string, count int) bool { return 2*count < answering })
+	keys := slices.Collect(maps.Keys(votes))
 	if len(keys) > 0 {
 		t.current.Store(&keys)
 	}
 }
 
-// buildConfigForClients returns a TLS configuration for the drivers that insist on TLS by default. Nobody can verify its
-// certificate, which exists only in this process.
+// buildConfigForClients returns a TLS configuration for the drivers that insist on TLS by default. Nobody can verify
+// its certificate, which exists only in this process.
 func buildConfigForClients() (*tls.Config, error) {
 	const name = "gateway"
 	ca, err := pki.NewCA(name, time.Now())

@@ -2,10 +2,10 @@ package session
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/gob"
 	"errors"
-	"fmt"
 	"io"
 	"time"
 
@@ -19,18 +19,57 @@ import (
 // ErrDetached is the result of Run after Detach has succeeded.
 var ErrDetached = errors.New("the session continues at another proxy")
 
-// replayWait is how long a reader waits for its next standby to replay what its last server had.
-const replayWait = 5 * time.Second
+const (
+	// replayWait is how long a reader waits for its next standby to replay what its last server had.
+	replayWait = 5 * time.Second
+	// These constants limit an exportedState in bytes, and the number of statements that follow it. They bound the
+	// memory that a forged state can take, which is many times its size.
+	maxExportedSize, maxExportedStatements = 1 << 20, 50_000
+)
 
 // exportedState is what a proxy needs to continue the session of another. That one may belong to the previous release,
-// so fields may be added but must not change. The encoding is gob, because the strings need not be UTF-8.
+// so fields may be added but must not change. The encoding is gob, because the strings need not be UTF-8. The prepared
+// statements follow as values of their own.
 //
-// A client could forge the state, and would gain nothing, because it is restored with the session's own privileges.
+// A client could forge the state, but would gain no privilege, because it is restored with the session's own.
 type exportedState struct {
 	State           state
 	Observed        observedState
 	CancelKey       []byte // the one that the client has
 	MayHideWarnings bool
+}
+
+func (e exportedState) encode() ([]byte, error) {
+	var buffer bytes.Buffer
+	encoder, statements := gob.NewEncoder(&buffer), e.State.Statements
+	e.State.Statements = nil
+	err := encoder.Encode(e)
+	if buffer.Len() > maxExportedSize || len(statements) > maxExportedStatements {
+		return nil, Obstacle("its state is too large for a handoff")
+	}
+	for _, st := range statements {
+		err = cmp.Or(err, encoder.Encode(st))
+	}
+	return buffer.Bytes(), err
+}
+
+func decodeState(encoded []byte) (e exportedState, _ error) {
+	input := &io.LimitedReader{R: bytes.NewReader(encoded), N: maxExportedSize}
+	decoder := gob.NewDecoder(input)
+	if decoder.Decode(&e) != nil {
+		return e, Obstacle("its state could not be decoded")
+	}
+	input.N = int64(len(encoded))
+	for len(e.State.Statements) <= maxExportedStatements {
+		var st statement
+		if err := decoder.Decode(&st); errors.Is(err, io.EOF) {
+			return e, nil
+		} else if err != nil {
+			break
+		}
+		e.State.Statements = append(e.State.Statements, st)
+	}
+	return e, Obstacle("its prepared statements could not be decoded")
 }
 
 // Detach waits until the session is idle, reads its state, and closes its backend. Run then returns ErrDetached. If the
@@ -66,8 +105,19 @@ func (s *Session) closeBackend(h *Hold, saved state) error {
 		}
 		saved.Position = rows[0][0]
 	}
-	s.update(func() { s.phase = Parked })
-	s.detached = saved
+	var err error
+	s.exported, err = exportedState{saved, s.observed, s.clientCancelKey, s.mayHideWarnings.Load()}.encode()
+	s.update(func() {
+		if s.hasWaitingCancel {
+			err = Obstacle("its next query is being canceled")
+		}
+		if err == nil {
+			s.phase = Parked
+		}
+	})
+	if err != nil {
+		return err
+	}
 	if wire.Write(s.server, &pgproto3.Terminate{}) == nil {
 		_, _ = io.Copy(io.Discard, s.fromServer)
 	}
@@ -75,20 +125,14 @@ func (s *Session) closeBackend(h *Hold, saved state) error {
 }
 
 // Export returns the state of a detached session, and the bytes of its client from the first unsent message on.
-func (s *Session) Export() (encoded []byte, unread io.Reader, err error) {
-	var buffer bytes.Buffer
-	err = gob.NewEncoder(&buffer).Encode(exportedState{
-		State: s.detached, Observed: s.observed, CancelKey: s.clientCancelKey, MayHideWarnings: s.mayHideWarnings.Load(),
-	})
-	return buffer.Bytes(), s.fromClient, err
-}
+func (s *Session) Export() (encoded []byte, unread io.Reader) { return s.exported, s.fromClient }
 
 // Resume gives a new session the state that another has exported, and confirms that to the gateway. The server has
 // just sent AuthenticationOk. The caller continues with Run.
 func (s *Session) Resume(ctx context.Context, server Server, encoded []byte) error {
-	var former exportedState
-	if err := gob.NewDecoder(bytes.NewReader(encoded)).Decode(&former); err != nil {
-		return fmt.Errorf("its state could not be decoded: %w", err)
+	former, err := decodeState(encoded)
+	if err != nil {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()

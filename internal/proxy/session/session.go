@@ -71,7 +71,7 @@ type Session struct {
 
 	// Only the server's goroutine uses these fields.
 	isAwaitingHeader   bool
-	detached           state // see Export
+	exported           []byte // see Export
 	clientCancelKey    []byte
 	mustOmitFinalError bool // The client has received a fatal error, or half of a message.
 	stopWatching       func() bool
@@ -361,9 +361,9 @@ func (s *Session) sendFinalError(cause error) {
 	case s.unknownOutcome != "":
 		// Without a ReadyForQuery, libpq would read on, and drivers would report the end of the connection instead.
 		messages = append(messages, newUnknownOutcomeError(s.unknownOutcome), &pgproto3.ReadyForQuery{TxStatus: 'I'})
+	case s.hasClosed || s.hasSentTerminate: // PostgreSQL does not answer a client that leaves.
 	case s.dismissal.isDone:
 		detail = s.dismissal.detail
-	case s.hasClosed || s.hasSentTerminate: // PostgreSQL does not answer a client that leaves.
 	case s.phase != Running && s.parkedBy.Detaches:
 		detail = fmt.Sprintf("The session could not move to another node: %v.", cause)
 	case s.phase != Running:
