@@ -237,18 +237,23 @@ func (c NodePut) apply(e transition) Result {
 	}
 	for _, other := range e.ListNodesAtAddressOf(c.Node) {
 		if slices.Contains(c.Displaces, other.ID) {
-			placeholder := "address-of-" + other.Name + ".invalid" // DNS reserves this domain.
 			if other.Peer == c.Node.Peer {
-				other.Peer = placeholder + ":7400"
+				other.Peer = other.PlaceholderPeer()
 			}
 			if other.Postgres != "" && other.Postgres == c.Node.Postgres {
-				other.Postgres = placeholder + ":5432"
+				other.Postgres = other.placeholderHost() + ":5432"
 			}
 			e.Nodes = cloneWith(e.Nodes, other.ID, other)
 		}
 	}
 	return putNode(e, c.Node)
 }
+
+// PlaceholderPeer returns the peer address that is recorded for the node while its real one is unknown.
+func (n Node) PlaceholderPeer() string { return n.placeholderHost() + ":7400" }
+
+// placeholderHost returns a host name in a domain that DNS reserves.
+func (n Node) placeholderHost() string { return "address-of-" + n.Name + ".invalid" }
 
 // ListNodesAtAddressOf returns the other nodes for which the state records the peer address or the PostgreSQL address
 // of n.

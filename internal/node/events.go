@@ -42,7 +42,9 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 	if affectsCertificates && n.credentials != nil {
 		n.credentials.Keeper.Wake()
 	}
-	if len(prev.Nodes) != len(next.Nodes) || !slices.Equal(env.PeersOf(prev), env.PeersOf(next)) {
+	self := n.Env.Self.NodeID
+	wasDisplaced := prev.Nodes[self].Postgres != next.Nodes[self].Postgres
+	if wasDisplaced || len(prev.Nodes) != len(next.Nodes) || !slices.Equal(env.PeersOf(prev), env.PeersOf(next)) {
 		n.member.Refresh()
 	}
 	n.emitEvents(prev, next)

@@ -261,9 +261,9 @@ func checkSites(f Facts, r *report) {
 }
 
 func checkReachability(f Facts, r *report) {
-	if f.LacksAdvertisedAddress {
+	if len(f.ForeignAddresses) > 0 {
 		r.warn("unless NAT forwards it, correct the addresses in the configuration, and run 'matriarch reload'",
-			"this host does not have the address that it advertises, %s", f.Config.Advertise)
+			"this host does not have the address that it advertises, %s", strings.Join(f.ForeignAddresses, " and "))
 	}
 	for _, x := range f.Endpoints {
 		switch {

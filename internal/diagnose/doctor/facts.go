@@ -27,8 +27,8 @@ type Facts struct {
 	MemoryBytes uint64
 	Limits      map[string]ResourceLimit // resource limits, by their name in /proc/PID/limits
 	Lookups     []NameLookup
-	// LacksAdvertisedAddress means that no network interface of this host has the address in the key advertise.
-	LacksAdvertisedAddress bool
+	// ForeignAddresses lists the advertised addresses that no network interface of this host has.
+	ForeignAddresses []string
 
 	Watchdog    Watchdog
 	Permissions []FilePermissions

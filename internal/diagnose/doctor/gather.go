@@ -24,6 +24,7 @@ import (
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
 	pghost "matriarch/pgmanager/host"
+	"matriarch/transport"
 	"matriarch/transport/pki"
 )
 
@@ -212,7 +213,7 @@ func gatherNetwork(ctx context.Context, m Machine, f *Facts) {
 			})
 		})
 	}
-	wg.Go(func() { f.LacksAdvertisedAddress = isForeignAddress(ctx, f.Config.Advertise) })
+	wg.Go(func() { f.ForeignAddresses = listForeignAddresses(ctx, f.Config) })
 	for i := range f.Endpoints {
 		r := &f.Endpoints[i]
 		wg.Go(func() {
@@ -223,16 +224,18 @@ func gatherNetwork(ctx context.Context, m Machine, f *Facts) {
 	wg.Wait()
 }
 
-// isForeignAddress reports whether the kernel refuses to listen on the host of an address, because it does not have it.
-func isForeignAddress(ctx context.Context, address string) bool {
+// listForeignAddresses returns the advertised addresses that no network interface of this host has.
+func listForeignAddresses(ctx context.Context, cfg config.Config) []string {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	host, _, _ := net.SplitHostPort(address)
-	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(host, "0"))
-	if err == nil {
-		_ = l.Close()
+	addresses := []string{cfg.Advertise}
+	if !cfg.Node.Arbiter {
+		addresses = append(addresses, cfg.PostgreSQL.Advertise)
 	}
-	return errors.Is(err, syscall.EADDRNOTAVAIL)
+	return slices.DeleteFunc(addresses, func(address string) bool {
+		isLocal, err := transport.IsLocalAddress(ctx, address)
+		return isLocal || err != nil // Another check reports a name that cannot be resolved.
+	})
 }
 
 // timeProbe runs a probe with a timeout, and returns its duration and the text of its error.

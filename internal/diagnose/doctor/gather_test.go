@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -115,4 +116,17 @@ func TestCompareClocks(t *testing.T) {
 	if _, ppm := compareClocks(clockSample{}, drifted); ppm < 999 || ppm > 1001 {
 		t.Errorf("%f ppm", ppm)
 	}
+}
+
+func TestAdvertisedAddressesThatTheHostLacks(t *testing.T) {
+	var f Facts
+	f.Config.Advertise, f.Config.PostgreSQL.Advertise = "127.0.0.1:7400", "192.0.2.1:5432"
+	f.ForeignAddresses = listForeignAddresses(t.Context(), f.Config)
+	require.Equal(t, []string{"192.0.2.1:5432"}, f.ForeignAddresses)
+	var r report
+	checkReachability(f, &r)
+	require.Contains(t, fmt.Sprint(r), "does not have the address that it advertises, 192.0.2.1:5432")
+
+	f.Config.Advertise, f.Config.Node.Arbiter = "192.0.2.1:7400", true
+	require.Equal(t, []string{"192.0.2.1:7400"}, listForeignAddresses(t.Context(), f.Config))
 }

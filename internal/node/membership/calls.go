@@ -19,6 +19,8 @@ type Identity struct {
 	Process string `json:"process"`
 	// CallerAddress is the caller's peer address according to the answering node's replicated state. It may be empty.
 	CallerAddress string `json:"caller_address"`
+	// Postgres is the PostgreSQL address in the answering node's configuration. Arbiters and older releases send none.
+	Postgres string `json:"postgres,omitempty"`
 }
 
 // WasRemoved asks whether the caller was removed from the cluster.

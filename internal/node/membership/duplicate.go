@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"matriarch/fsm"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/transport"
@@ -20,7 +21,10 @@ var ErrDuplicate = errors.New("this host is a copy of a running node")
 var processID = rand.Text()
 
 func (m *Member) identify(_ context.Context, from transport.Peer, _ rpc.None) (Identity, error) {
-	return Identity{Process: processID, CallerAddress: m.Env.State().Nodes[fsm.NodeID(from.NodeID)].Peer}, nil
+	return Identity{
+		Process: processID, CallerAddress: m.Env.State().Nodes[fsm.NodeID(from.NodeID)].Peer,
+		Postgres: statedir.Member(m.Env.Config, m.Env.Self.NodeID).Postgres,
+	}, nil
 }
 
 // askIdentity asks the node at addr which process it is. It always connects to addr. The node's RPC router cannot be

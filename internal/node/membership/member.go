@@ -3,7 +3,6 @@ package membership
 import (
 	"context"
 	"errors"
-	"net"
 	"reflect"
 	"sync/atomic"
 	"time"
@@ -127,35 +126,21 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 	if m.CheckNotDuplicate(ctx, have.Peer) != nil {
 		return true // The original node keeps its address, and WatchForDuplicate ends this process.
 	}
-	put := fsm.NodePut{Node: want}
-	for _, other := range s.ListNodesAtAddressOf(want) {
-		if m.hasTakenAddress(ctx, want, other) {
-			put.Displaces = append(put.Displaces, other.ID)
-		}
-	}
+	puts := planAnnouncement(ctx, m.askIdentity, s, want)
 	pctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	res, err := m.Env.Consensus.Submit(pctx, put)
+	res, err := m.Env.Consensus.Submit(pctx, puts[0])
 	if len(s.ListNodesAtAddressOf(want)) > 0 && (err != nil || !res.OK) {
 		time.AfterFunc(askInterval, m.Refresh) // The other node may move, or the cluster may finish its upgrade.
+	}
+	if err == nil && !res.OK && len(puts) > 1 {
+		res, err = m.Env.Consensus.Submit(pctx, puts[1])
 	}
 	if err != nil || !res.OK {
 		m.Env.Log.Warn("could not record this node's configuration in the cluster state: the other nodes may still "+
 			"use the previous values", "reason", res.Reason, "error", err)
 	}
 	return !errors.Is(err, consensus.ErrNoLeader) && !errors.Is(err, consensus.ErrUnknownOutcome)
-}
-
-// hasTakenAddress reports whether the address that this node shares with the record of another one leads to this host.
-// Otherwise it is a mistake in this node's configuration.
-func (m *Member) hasTakenAddress(ctx context.Context, self, other fsm.Node) bool {
-	if self.Peer == other.Peer { // This also works behind NAT.
-		answer, err := m.askIdentity(ctx, self.ID, self.Peer)
-		return err == nil && answer.Process == processID
-	}
-	host, _, _ := net.SplitHostPort(self.Postgres)
-	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(host, "0"))
-	return err == nil && l.Close() == nil
 }
 
 func isSameNode(a, b fsm.Node) bool {
