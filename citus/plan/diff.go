@@ -175,7 +175,8 @@ func (d *differ) usable(g fsm.GroupID) (Actual, bool) {
 }
 
 // primaryTargets returns, by nodeid, the wanted address for the pg_dist_node row of each group's primary. If two groups
-// want the same address, the group with the lower number gets it.
+// want the same address, the group with the lower number gets it. The rows of a group without a primary are parked if
+// their addresses have passed to another group, whose server must not get their queries.
 func (d *differ) primaryTargets(rows []Row) map[int]Addr {
 	t := map[int]Addr{}
 	given := map[Addr]bool{}
@@ -184,6 +185,13 @@ func (d *differ) primaryTargets(rows []Row) map[int]Addr {
 		r, ok := Actual{Rows: rows}.PrimaryRow(g)
 		if ok && !p.Addr.IsZero() && !given[p.Addr] {
 			t[r.NodeID], given[p.Addr] = p.Addr, true
+		}
+	}
+	for _, r := range rows {
+		p, isManaged := d.want.Primaries[r.Group]
+		owner, isOwned := d.want.Owners[r.Addr]
+		if isManaged && p.Addr.IsZero() && isOwned && owner != r.Group && !r.Clone {
+			t[r.NodeID] = Addr{Host: fmt.Sprint(parkedPrefix, r.NodeID), Port: r.Addr.Port}
 		}
 	}
 	return t

@@ -107,6 +107,18 @@ func TestDiff(t *testing.T) {
 			w.Recover = true
 			delete(a, 1)
 		}, []Step{RecoverPrepared{0}, RecoverPrepared{2}}},
+		{"address of a group without primary has passed to another", func(w *Wanted, a map[fsm.GroupID]Actual) {
+			w.Primaries[1], w.Primaries[2] = Primary{}, Primary{}
+			w.Owners = map[Addr]fsm.GroupID{addr("c"): 0, addr("w1"): 1, addr("w2"): 1}
+			delete(a, 1)
+			delete(a, 2)
+		}, []Step{UpdateNode{NodeID: 3, Group: 2, From: addr("w2"), To: addr("matriarch-parked-3")}}},
+		{"address of the absent coordinator has passed to a worker", func(w *Wanted, a map[fsm.GroupID]Actual) {
+			w.Primaries[0], w.Primaries[1] = Primary{}, Primary{}
+			w.Owners = map[Addr]fsm.GroupID{addr("c"): 1}
+			delete(a, 0)
+			delete(a, 1)
+		}, []Step{UpdateRow{Node: 2, NodeID: 1, From: addr("c"), To: addr("matriarch-parked-1")}}},
 		{"worker's row edited manually", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			edit(a, 1, func(x *Actual) { x.Rows[2].Addr = addr("nowhere") })
 		}, []Step{UpdateRow{Node: 1, NodeID: 3, From: addr("nowhere"), To: addr("w2")}}},

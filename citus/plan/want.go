@@ -41,7 +41,7 @@ func ParseAddr(s string) (Addr, error) {
 
 // Primary is the expected address and timeline of one group's primary.
 type Primary struct {
-	Addr     Addr         // zero: the group has no primary, and its row is left unchanged
+	Addr     Addr         // zero: the group has no primary, and its row keeps any address but another group's
 	Timeline fsm.Timeline // created by the primary's promotion; 0 if not known yet
 }
 
@@ -52,6 +52,7 @@ type Wanted struct {
 	Primaries   map[fsm.GroupID]Primary     // every group of the cluster; 0 is the coordinator
 	Secondaries map[fsm.GroupID][]Secondary // nil: no standby is registered
 	Standbys    map[Addr]Member             // all members that hold no lease, registered or not
+	Owners      map[Addr]fsm.GroupID        // the group of the member at each address
 	Protection  map[fsm.GroupID]Protection  // of the worker groups that can have a synchronous standby
 	PoolPort    int                         // of the connection pooler on every node; 0 if there is none
 	Retired     []fsm.GroupID               // retired or lost groups: their rows must go, even if in Primaries
@@ -79,7 +80,7 @@ func Want(s *fsm.State, database string, silent ...fsm.NodeID) (Wanted, error) {
 	set := s.Cluster.Settings
 	w := Wanted{
 		Database: database, Databases: set.Databases, Primaries: map[fsm.GroupID]Primary{},
-		Standbys: standbysByAddr(s), PoolPort: set.CitusPoolPort, Origin: s.Cluster.Origin,
+		Standbys: standbysByAddr(s), Owners: groupsByAddr(s), PoolPort: set.CitusPoolPort, Origin: s.Cluster.Origin,
 	}
 	if set.CitusSecondaries {
 		w.Secondaries = map[fsm.GroupID][]Secondary{}
@@ -127,6 +128,16 @@ func Want(s *fsm.State, database string, silent ...fsm.NodeID) (Wanted, error) {
 		}
 	}
 	return w, nil
+}
+
+func groupsByAddr(s *fsm.State) map[Addr]fsm.GroupID {
+	groups := map[Addr]fsm.GroupID{}
+	for _, n := range s.Nodes {
+		if addr, err := ParseAddr(n.Postgres); err == nil { // An arbiter has no address.
+			groups[addr] = n.Group
+		}
+	}
+	return groups
 }
 
 // Groups returns the groups that should be in the metadata, in ascending order.

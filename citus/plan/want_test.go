@@ -14,7 +14,7 @@ func TestWant(t *testing.T) {
 	s := &fsm.State{
 		Nodes: map[fsm.NodeID]fsm.Node{
 			"a": {Name: "a", Postgres: "10.0.0.1:5432"},
-			"b": {Name: "b", Postgres: "10.0.0.2:5433"},
+			"b": {Name: "b", Postgres: "10.0.0.2:5433", Group: 1},
 		},
 		Groups: map[fsm.GroupID]fsm.Group{
 			0: {
@@ -35,6 +35,7 @@ func TestWant(t *testing.T) {
 		1: {Addr: Addr{"10.0.0.2", 5433}}, // its promotion is not recorded yet
 		2: {},                             // does not accept clients yet
 	}}
+	want.Owners = map[Addr]fsm.GroupID{{"10.0.0.1", 5432}: 0, {"10.0.0.2", 5433}: 1}
 	d := cmp.Diff(want, got)
 	require.NoError(t, err)
 	require.Empty(t, d)

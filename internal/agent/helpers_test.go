@@ -30,6 +30,8 @@ type fixture struct {
 	stop  context.CancelFunc
 	done  chan error
 
+	advertised fsm.Node // optional
+
 	mu                 sync.Mutex
 	calls              []string
 	callTimes          map[string][]time.Duration // by the first word of the call
@@ -119,7 +121,7 @@ func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(
 			Probe:              pg.Probe, CheckDisks: pg.Disks,
 			Self: self, Control: fakeControl{b}, Peers: fakePeers{b}, Sentinel: &fakeSentinel{b, make(chan struct{})},
 			Clock: func() lease.Stamp { return lease.Stamp{Raw: time.Since(b.began), Boot: time.Since(b.began)} },
-			Log:   slog.New(slog.DiscardHandler), Hooks: noHooks{},
+			Log:   slog.New(slog.DiscardHandler), Hooks: noHooks{}, Advertised: b.advertised,
 		})
 		go func() { b.done <- b.agent.Run(ctx) }()
 		defer func() {

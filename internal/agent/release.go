@@ -32,9 +32,14 @@ type refusedPromotion struct {
 
 // findPromotionObstacle returns why this node cannot be promoted now, or the zero Condition.
 func (e *env) findPromotionObstacle() fsm.Condition {
-	if others := e.control.State().ListNodesAtAddressOf(e.advertised); e.advertised.ID != "" && len(others) > 0 {
-		// As a primary, this server would get the queries that are meant for the other node.
-		return fsm.CannotPromote.With("its advertised address is recorded for node "+others[0].Name, false, false)
+	// As a primary at an address that is not recorded for it, this server might get another node's queries.
+	if s := e.control.State(); e.advertised.ID != "" {
+		if others := s.ListNodesAtAddressOf(e.advertised); len(others) > 0 {
+			return fsm.CannotPromote.With("its advertised address is recorded for node "+others[0].Name, false, false)
+		}
+		if own, isMember := s.Nodes[e.self]; isMember && own.Postgres != e.advertised.Postgres {
+			return fsm.CannotPromote.With("its advertised address is not recorded yet", false, false)
+		}
 	}
 	return e.sentinel.status().PromotionObstacle
 }

@@ -129,3 +129,24 @@ func TestReleaseAfterRestartRecordsCleanShutdown(t *testing.T) {
 			"StoppedCleanly:true}")
 	})
 }
+
+func TestNodeIsPromotedOnlyAtItsRecordedAddress(t *testing.T) {
+	for address, want := range map[string]string{
+		"a:5432": "is recorded for node a", "c:5432": "is not recorded yet", "b:5432": "",
+	} {
+		withAgent(t, "b", func(b *fixture) {
+			asStandby(b)
+			for id, n := range b.state.Nodes {
+				n.Name, n.Peer, n.Postgres = string(id), string(id)+":7400", string(id)+":5432"
+				b.state.Nodes[id] = n
+			}
+			b.advertised = fsm.Node{ID: "b", Peer: "b:7400", Postgres: address}
+		}, func(b *fixture) {
+			time.Sleep(time.Second)
+			r, err := b.agent.Recruit(context.Background(), epochN(2))
+			require.NoError(b.t, err)
+			require.Equal(b.t, want == "", r.PromotionObstacle.Code == "", address)
+			require.Contains(b.t, r.PromotionObstacle.String(), want)
+		})
+	}
+}

@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -119,6 +120,7 @@ func (t *term) onRecruitAnswer(g fsm.Group, n fsm.Node, recruit decide.Recruit, 
 	if end := time.Now().Add(recruit.ReadLeaseLeft); end.After(e.readLeaseEnd) {
 		e.readLeaseEnd = end
 	}
+	recruit.PromotionObstacle = cmp.Or(recruit.PromotionObstacle, t.moves.findPromotionObstacle(time.Now(), n.ID))
 	recruit.ReadLeaseLeft = 0 // The remaining time alone does not make an answer new.
 	if e.recruits[n.ID] == recruit {
 		return

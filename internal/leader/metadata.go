@@ -100,6 +100,7 @@ func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 			seen, changed = now, time.Now()
 		}
 		l.publishMetadataReport(rep)
+		l.moves.onChecked(s.Index, rep)
 		if schedule.isUrgent || !rep.Synced && time.Since(changed) < metadataRetryWindow {
 			next = time.Now().Add(metadataRetryDelay)
 		}

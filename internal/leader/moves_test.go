@@ -1,0 +1,47 @@
+package leader
+
+import (
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"matriarch/citus"
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+func TestMovedNodeIsElectedAfterItsAddressWasChecked(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := New(Config{Log: slog.New(slog.DiscardHandler)})
+		stateWith := func(index uint64, address string) *fsm.State {
+			s := fsm.NewState()
+			s.Index, s.Cluster.Settings.Citus = index, true
+			s.Nodes["a"] = fsm.Node{ID: "a", Postgres: address}
+			return s
+		}
+		mayWin := func() bool {
+			e := &election{recruits: map[fsm.NodeID]decide.Recruit{}, retryAt: map[fsm.NodeID]time.Time{}}
+			running := &term{Leader: l, elections: map[fsm.GroupID]*election{0: e}}
+			running.onRecruitAnswer(fsm.Group{}, fsm.Node{ID: "a"}, decide.Recruit{Node: "a"}, nil)
+			return e.recruits["a"].PromotionObstacle.Code == ""
+		}
+		l.StateChanged(fsm.NewState(), stateWith(1, "a:5432"))
+		require.True(t, mayWin(), "the node has not moved")
+
+		l.StateChanged(stateWith(1, "a:5432"), stateWith(2, "b:5432"))
+		l.moves.onChecked(1, MetadataReport{})
+		l.moves.onChecked(2, MetadataReport{Error: "the coordinator does not answer"})
+		l.moves.onChecked(2, MetadataReport{Rows: []citus.Report{{Misroutes: true}}})
+		require.False(t, mayWin())
+		l.moves.onChecked(2, MetadataReport{})
+		require.True(t, mayWin())
+
+		l.StateChanged(stateWith(2, "b:5432"), stateWith(3, "c:5432"))
+		require.False(t, mayWin())
+		time.Sleep(maxMoveWait)
+		require.True(t, mayWin(), "the election waits for a server that is down")
+	})
+}
