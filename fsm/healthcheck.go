@@ -1,5 +1,7 @@
 package fsm
 
+import "time"
+
 // HealthCheck is the result of one health check. The check opens a new session. If a primary's commits may hang, it
 // also flushes a WAL record, without waiting for a standby.
 type HealthCheck struct {
@@ -25,6 +27,15 @@ type ServerActivity struct {
 	PostmasterWakeups          uint64 // grows when the postmaster handles an event, such as a new connection
 	IsPostmasterRunnable       bool
 	IsPostmasterWaitingForDisk bool
+	NewBackends                []BackendActivity // the postmaster's children of the last minutes
+}
+
+// BackendActivity holds the signs that one child of the postmaster works.
+type BackendActivity struct {
+	PID     int
+	Age     time.Duration
+	Wakeups uint64
+	IsBusy  bool // The process runs, or waits for a processor or a disk.
 }
 
 // Disk is the result of checking one file system.

@@ -8,6 +8,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Process describes a live process according to /proc.
@@ -33,6 +36,14 @@ func ReadProcess(pid int) (Process, bool) {
 	p.parent, _ = strconv.Atoi(fields[parent])
 	p.startTime, _ = strconv.ParseUint(fields[startTime], 10, 64)
 	return p, true
+}
+
+// Age returns the time since the process started. It may be too long by one clock tick.
+func (p Process) Age() time.Duration {
+	const clockTick = 10 * time.Millisecond
+	var now unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // Linux always has this clock.
+	return time.Duration(now.Nano()) - time.Duration(p.startTime)*clockTick
 }
 
 // IsWaitingForEvents reports whether one of PostgreSQL's processes sleeps in epoll_wait or select, as a postmaster does

@@ -224,11 +224,15 @@ func (c *Checker) addHangs(signs *decide.HealthSigns, now time.Time, limit time.
 	// After its login, a probe does not wait long for a lock.
 	activity.IsWaitingForLock = activity.IsWaitingForLock &&
 		slices.ContainsFunc(c.probes, func(p *probe) bool { return p.connectedAt.Load() == nil })
+	if len(c.probes) > 0 {
+		c.progress.observeLogins(now, c.probes[0].began, activity, isDiskCheckSlow)
+	}
 	c.progress.observe(now, activity)
 	if n := len(c.probes); n == maxProbes && now.Sub(c.probes[n-1].began) >= limit/2 {
 		stalledSince, isFrozen := c.probes[0].began, c.IsFrozen()
 		if !isFrozen && c.progress.mayHaveAccepted(c.probes[n-1]) {
-			stalledSince = c.progress.probeStalledSince(stalledSince)
+			hasLoggedIn := slices.ContainsFunc(c.probes, func(p *probe) bool { return p.connectedAt.Load() != nil })
+			stalledSince = c.progress.probeStalledSince(stalledSince, hasLoggedIn)
 		}
 		if now.Sub(stalledSince) >= limit {
 			signs.Hangs, signs.Stopped = true, isFrozen

@@ -1,6 +1,7 @@
 package health
 
 import (
+	"slices"
 	"time"
 
 	"matriarch/fsm"
@@ -10,6 +11,9 @@ import (
 // commit may still be unable to accept a client, and a disk may complete some writes and never others.
 const maxSlowCheck = time.Minute
 
+// slowWALFlush is the time without a completed flush of WAL after which a login may be waiting for that flush.
+const slowWALFlush = 2 * time.Second
+
 // progressTracker remembers when the server last showed that it works, while a health check is slow.
 type progressTracker struct {
 	last *fsm.ServerActivity
@@ -18,6 +22,37 @@ type progressTracker struct {
 	diskAdvancedAt   time.Time // when the disk that is being checked last completed writes
 	lockSeenAt       time.Time // when the health check last waited for a lock
 	postmasterRanAt  time.Time // when the postmaster last ran, or waited for a processor or beside a slow disk
+	flushedAt        time.Time // when WAL was last flushed
+	loginAdvancedAt  time.Time // when a login last ran, or waited for a processor or a slow disk
+}
+
+// observeLogins notes whether the logins that have begun since the given time advance. Call it before observe.
+//
+// A backend that waits for a disk itself counts, because the check of the file systems finds a disk that hangs. One
+// that sleeps may need a buffer or a lightweight lock from a process that waits for a disk, if that disk is slow.
+func (t *progressTracker) observeLogins(now, since time.Time, a fsm.ServerActivity, isDiskCheckSlow bool) {
+	const ageTolerance = 100 * time.Millisecond
+	if t.last == nil {
+		t.flushedAt = now
+		return
+	}
+	wakeups := map[int]uint64{}
+	for _, b := range t.last.NewBackends {
+		wakeups[b.PID] = b.Wakeups
+	}
+	isBackendWorking := slices.ContainsFunc(a.NewBackends, func(b fsm.BackendActivity) bool {
+		before, wasSeen := wakeups[b.PID]
+		return b.Age <= now.Sub(since)+ageTolerance && (b.IsBusy || wasSeen && b.Wakeups != before)
+	})
+	if a.Flushed > t.last.Flushed {
+		t.flushedAt = now
+	}
+	isDiskSlow := isDiskCheckSlow || now.Sub(t.flushedAt) >= slowWALFlush
+	isPostmasterBusy := a.IsPostmasterRunnable ||
+		a.IsPostmasterWaitingForDisk && a.CheckedDiskWrites > t.last.CheckedDiskWrites
+	if isBackendWorking || isPostmasterBusy || isDiskSlow && a.IsWaitingForDisk {
+		t.loginAdvancedAt = now
+	}
 }
 
 func (t *progressTracker) observe(now time.Time, a fsm.ServerActivity) {
@@ -48,10 +83,14 @@ func (t *progressTracker) mayHaveAccepted(p *probe) bool {
 }
 
 // probeStalledSince returns since when a probe that began at the given time has made no progress. A probe that waits
-// for a lock has found a working server, however long it waits.
-func (t *progressTracker) probeStalledSince(began time.Time) time.Time {
+// for a lock has found a working server, however long it waits. Before the login, the progress of older
+// sessions is not enough.
+func (t *progressTracker) probeStalledSince(began time.Time, hasLoggedIn bool) time.Time {
 	if t.lockSeenAt.After(began) {
 		began = t.lockSeenAt
+	}
+	if !hasLoggedIn && t.loginAdvancedAt.Before(t.serverAdvancedAt) {
+		return clampProgress(began, t.loginAdvancedAt)
 	}
 	return clampProgress(began, t.serverAdvancedAt)
 }

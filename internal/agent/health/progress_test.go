@@ -34,7 +34,6 @@ func TestCommitsExcuseLoginOnlyIfPostmasterWorks(t *testing.T) {
 		postmaster func(ticks uint64) activity
 		faultAfter time.Duration
 	}{
-		"it accepts connections": {func(n uint64) activity { return activity{PostmasterWakeups: n} }, maxSlowCheck},
 		"it waits for a processor": {
 			func(uint64) activity { return activity{IsPostmasterRunnable: true} }, maxSlowCheck,
 		},
@@ -59,6 +58,46 @@ func TestCommitsExcuseLoginOnlyIfPostmasterWorks(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestCommitsExcuseLoginOnlyIfNewBackendWorks(t *testing.T) {
+	const soon = 5 * time.Second
+	type backend = fsm.BackendActivity
+	for name, c := range map[string]struct {
+		backend    func(ticks uint64) backend
+		faultAfter time.Duration
+	}{
+		"it runs or reads": {func(uint64) backend { return backend{IsBusy: true} }, maxSlowCheck},
+		"it wakes up":      {func(n uint64) backend { return backend{Wakeups: n} }, maxSlowCheck},
+		"it hangs":         {func(uint64) backend { return backend{Wakeups: 1} }, soon},
+		"each one hangs":   {func(n uint64) backend { return backend{PID: int(n), Wakeups: n} }, soon},
+		"only an older session works": {
+			func(n uint64) backend { return backend{Age: time.Hour, Wakeups: n, IsBusy: true} }, soon,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withChecker(t, true, func(f *fixture) {
+				f.activity.Store(new(func(n uint64) activity {
+					return activity{
+						Flushed: fsm.LSN(n), WALDiskWrites: n, IsWaitingForDisk: true, PostmasterWakeups: n,
+						NewBackends: []backend{c.backend(n)},
+					}
+				}))
+				f.hangLogins()
+				f.expectFault(fsm.FaultSessionsHang, c.faultAfter, c.faultAfter+c.faultAfter/10+3*time.Second)
+			})
+		})
+	}
+}
+
+func TestLoginMaySleepBehindSlowFlush(t *testing.T) {
+	withChecker(t, true, func(f *fixture) {
+		f.activity.Store(new(func(n uint64) activity {
+			return activity{Flushed: 1, WALDiskWrites: n, IsWaitingForDisk: true, PostmasterWakeups: n}
+		}))
+		f.hangLogins()
+		f.expectNoFaultFor(maxSlowCheck)
+	})
 }
 
 func TestProbeHangsOnlyWithoutProgress(t *testing.T) {
