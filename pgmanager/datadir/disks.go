@@ -16,17 +16,17 @@ import (
 
 // Disks returns the free space and the health of each file system that holds a tablespace, the data directory or
 // pg_wal. That of pg_wal is the last. Disks skips a missing directory, and may block if a disk hangs.
-func (d *Dir) Disks() []fsm.Disk { return d.examineDisks(false) }
+func (d *Dir) Disks() []fsm.Disk { return d.examineDisks(false, blockdev.Find) }
 
 // examineDisks implements Disks. If writes is set, it also writes to each file system but that of pg_wal.
-func (d *Dir) examineDisks(writes bool) (out []fsm.Disk) {
+func (d *Dir) examineDisks(writes bool, findDevice func(path string) blockdev.Device) (out []fsm.Disk) {
 	_ = d.Host.Account.Do(func() error { // The function never fails.
-		data, wal := blockdev.Find(d.Host.DataDir), blockdev.Find(d.Host.WALPath())
+		data, wal := findDevice(d.Host.DataDir), findDevice(d.Host.WALPath())
 		d.dataDisk.Store(uint64(data))
 		d.walDisk.Store(uint64(wal))
-		defer d.checkedDisk.Store(0)
 		examine := func(path string, device blockdev.Device) {
 			d.checkedDisk.Store(uint64(device))
+			defer d.checkedDisk.Store(0) // The writes to this disk must not excuse a hang in finding the next one.
 			if disk, exists := examineDisk(path, writes && device != wal); exists {
 				disk.IsForTablespaces = device != data && device != wal
 				out = append(out, disk)
@@ -39,7 +39,7 @@ func (d *Dir) examineDisks(writes bool) (out []fsm.Disk) {
 			if location, err := os.Readlink(path); err == nil && filepath.IsAbs(location) {
 				path = location // The operator knows the tablespace by this path.
 			}
-			if device := blockdev.Find(path); !seen[device] {
+			if device := findDevice(path); !seen[device] {
 				seen[device] = true
 				examine(path, device)
 			}
@@ -80,7 +80,7 @@ const testFile = ".matriarch-disk-check"
 // CheckDisks is like Disks. If writes is set, it also writes to each file system. To that of pg_wal it flushes one
 // block, as a commit would.
 func (d *Dir) CheckDisks(writes bool) []fsm.Disk {
-	disks := d.examineDisks(writes)
+	disks := d.examineDisks(writes, blockdev.Find)
 	if !writes || len(disks) == 0 {
 		return disks
 	}

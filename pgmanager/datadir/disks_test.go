@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/util/blockdev"
+	"matriarch/pgmanager/datadir"
 	"matriarch/test/harness/pgtest"
 )
 
@@ -35,4 +36,17 @@ func TestEveryFileSystemIsCheckedOnce(t *testing.T) {
 	dir, err := os.Stat(other)
 	require.NoError(t, err)
 	require.True(t, dir.ModTime().After(long), "the check has not written to the tablespace's file system")
+}
+
+func TestNoDiskCountsAsCheckedWhileTheNextIsFound(t *testing.T) {
+	p := pgtest.Primary(t)
+	for _, name := range []string{"20001", "20002"} {
+		p.Must(os.Symlink(p.MakeDir(name), p.Host.DataPath("pg_tblspc", name)))
+	}
+	var checked []blockdev.Device
+	datadir.ExamineDisks(p.Data, false, func(string) blockdev.Device {
+		checked = append(checked, p.Data.CheckedDisk())
+		return blockdev.Device(len(checked))
+	})
+	require.Equal(t, make([]blockdev.Device, 4), checked)
 }

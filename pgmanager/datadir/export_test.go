@@ -5,7 +5,8 @@ package datadir
 const AsideMark = setAsideInfix
 
 var (
-	Locate     = locate
-	SumPerDisk = (*Dir).sumPerDisk
-	WriteNote  = (*Dir).writeNote
+	ExamineDisks = (*Dir).examineDisks
+	Locate       = locate
+	SumPerDisk   = (*Dir).sumPerDisk
+	WriteNote    = (*Dir).writeNote
 )
