@@ -3,9 +3,9 @@ package fence
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -180,7 +180,10 @@ func (w *watchdog) testIfDue(now Stamp) {
 		return
 	}
 	w.problem, w.isTested = "", true
-	if mayHaveUnstoppableWatchdog() {
+	var st unix.Stat_t
+	if unix.Stat(w.Device, &st) == nil && mayBeUnstoppable(os.DirFS("/sys/class/watchdog"), st.Rdev) {
+		w.log.Warn("cannot test the watchdog before a promotion: its driver has nowayout, or the kernel does not say",
+			"device", w.Device)
 		return
 	}
 	if err := w.openWithTimeout(); err != nil {
@@ -189,11 +192,17 @@ func (w *watchdog) testIfDue(now Stamp) {
 	w.disarm(now)
 }
 
-func mayHaveUnstoppableWatchdog() bool {
-	devices, _ := filepath.Glob("/sys/class/watchdog/*") // The pattern is valid.
-	return slices.ContainsFunc(devices, func(device string) bool {
-		value, _ := os.ReadFile(filepath.Join(device, "nowayout")) // Not every kernel has this file.
-		return string(value) != "0\n"
+// mayBeUnstoppable reports whether the watchdog with a device number may have nowayout, according to the kernel's
+// directory of watchdogs.
+func mayBeUnstoppable(class fs.FS, number uint64) bool {
+	const firstWatchdogAlias = "10:130" // the number of /dev/watchdog
+	wanted := fmt.Sprintf("%d:%d", unix.Major(number), unix.Minor(number))
+	entries, _ := fs.ReadDir(class, ".") // A kernel without watchdogs has no such directory.
+	return slices.ContainsFunc(entries, func(entry fs.DirEntry) bool {
+		dev, _ := fs.ReadFile(class, entry.Name()+"/dev")
+		nowayout, _ := fs.ReadFile(class, entry.Name()+"/nowayout") // Not every kernel has this file.
+		isWanted := string(dev) == wanted+"\n" || wanted == firstWatchdogAlias && entry.Name() == "watchdog0"
+		return isWanted && string(nowayout) != "0\n"
 	})
 }
 

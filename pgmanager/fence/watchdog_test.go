@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -332,4 +333,17 @@ func TestWatchdogAtTheEndOfTheLease(t *testing.T) {
 		t.Errorf("the device got %q", got)
 	}
 	r.expectNoProcesses()
+}
+
+func TestOnlyTheConfiguredWatchdogIsInspected(t *testing.T) {
+	class := fstest.MapFS{
+		"watchdog0/dev": {Data: []byte("247:0\n")}, "watchdog0/nowayout": {Data: []byte("1\n")},
+		"watchdog1/dev": {Data: []byte("247:1\n")}, "watchdog1/nowayout": {Data: []byte("0\n")},
+		"watchdog2/dev": {Data: []byte("247:2\n")},
+	}
+	require.True(t, mayBeUnstoppable(class, unix.Mkdev(247, 0)))
+	require.True(t, mayBeUnstoppable(class, unix.Mkdev(10, 130)), "/dev/watchdog is the first watchdog")
+	require.False(t, mayBeUnstoppable(class, unix.Mkdev(247, 1)))
+	require.True(t, mayBeUnstoppable(class, unix.Mkdev(247, 2)), "the kernel does not say")
+	require.False(t, mayBeUnstoppable(class, unix.Mkdev(1, 3)), "the device is no watchdog")
 }
