@@ -20,6 +20,10 @@ const countStandbysSQL = `SELECT count(*) FROM pg_stat_get_wal_senders()
 const testCommitSQL = `SELECT set_config('matriarch.commit_lsn', pg_current_wal_insert_lsn()::text, false);
 	` + countStandbysSQL + `; ` + writeSQL + `; ` + countStandbysSQL
 
+// TransactionsPerCommitTest is the number of transaction IDs that DetectEarlyCommits uses if commits wait: one for the
+// commit, and one for its savepoint.
+const TransactionsPerCommitTest = 2
+
 // DetectEarlyCommits reports whether synchronous commits return before the required number of standbys has them. A true
 // result is certain, but a false one is not, because the standbys can be faster than the test. If commits do wait, it
 // makes one commit, and waits as long as a client would.

@@ -23,11 +23,14 @@ func TestEarlyCommitsAreDetectedAfterFalseStandbyHasLeft(t *testing.T) {
 	for pgtest.Value[int](n, "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'") == 0 {
 		n.Must(n.Ctx().Err())
 	}
+	const nextID = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::int8"
+	before := pgtest.Value[int](n, nextID)
 	for range 20 {
 		areEarly, err := n.Server.DetectEarlyCommits(n.Ctx(), 1)
 		require.NoError(t, err)
 		require.False(t, areEarly)
 	}
+	require.Equal(t, before+20*pgmanager.TransactionsPerCommitTest, pgtest.Value[int](n, nextID))
 
 	standby.Stop(syscall.SIGINT)
 	login := fmt.Sprintf("host=%s port=%d dbname=postgres user=cdc password=secret", n.Host.Address, n.Host.Port)

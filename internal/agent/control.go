@@ -33,6 +33,10 @@ func (c *controlPlane) topology(s *fsm.State) Topology {
 	for i, n := range members {
 		members[i].Tags = s.EffectiveTags(n)
 	}
+	var lastPoint time.Time
+	if n := len(s.ScheduledPoints); n > 0 {
+		lastPoint = s.ScheduledPoints[n-1].To
+	}
 	return Topology{
 		Self: c.self, Group: s.Groups[group], Members: members, Proxies: s.ProxiesTo(group), Addresses: s.Addresses(),
 		Absent: c.presence.absent(members, settings.MemberSlotsTTL), Databases: settings.Databases,
@@ -40,6 +44,7 @@ func (c *controlPlane) topology(s *fsm.State) Topology {
 		Backups: settings.Backups, ClosedByDefault: settings.ClosedByDefault,
 		Incarnation: s.Cluster.Incarnation, Index: s.Index, SlotsTTL: settings.MemberSlotsTTL,
 		SiteFailover: s.Cluster.Sites.Failover.Incarnation, TakeoverStage: s.Cluster.Takeover.Stage,
+		LastRestorePoint: lastPoint,
 	}
 }
 
@@ -114,7 +119,8 @@ type Topology struct {
 	Parameters fsm.Parameters   // what operators have set for this node's server
 	Backups    fsm.Backups
 
-	TakeoverStage fsm.TakeoverStage
+	TakeoverStage    fsm.TakeoverStage
+	LastRestorePoint time.Time // of the scheduled ones; zero if there is none
 
 	// ClosedByDefault makes the default pg_hba.conf rules require TLS, and excludes Matriarch's roles from rules for
 	// all users.

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/pgmanager"
@@ -17,9 +18,9 @@ import (
 const (
 	// commitTestInterval is the shortest time between the starts of two tests of whether commits wait.
 	commitTestInterval = 2 * time.Second
-	// maxUntestedTransactions is how many transactions may end without a test, if the standbys never lag. It exceeds
-	// what a test and a restore point use together, which would otherwise cause each other on an idle server.
-	maxUntestedTransactions = 10
+	// maxUntestedTime is for how long a transaction stays untested if the standbys never lag. Within this time a
+	// scheduled restore point is recorded, whose transactions need no test.
+	maxUntestedTime = 2 * time.Second
 )
 
 // findFalseStandby terminates the walsenders that a primary wrongly counts as synchronous standbys, and returns one of
@@ -48,6 +49,7 @@ func (ob *Observer) findFalseStandby(
 	}
 	set := t.Group.Sync.Target()
 	isReplicated := countFlushed(t, set.S, o, o.Flushed.LSN) >= set.K
+	ob.commits.discountRestorePoint(t.LastRestorePoint, len(t.Databases), o.SnapshotXmax)
 	if ob.commits.admitTest(time.Now(), o.SnapshotXmax, isReplicated) {
 		go ob.testCommits(context.WithoutCancel(ctx), set.K, conditions)
 	}
@@ -76,6 +78,7 @@ func (ob *Observer) testCommits(ctx context.Context, required int, conditions co
 	areEarly, err := ob.pg.Server.DetectEarlyCommits(ctx, required)
 	if err != nil {
 		ob.log.Debug("could not test whether commits wait for the synchronous standbys", "error", err)
+		ob.commits.isRetestNeeded.Store(true)
 	}
 	if areEarly {
 		ob.commits.failedUnder.Store(&conditions)
@@ -87,28 +90,47 @@ type commitConditions struct{ proposalIndex, syncResets uint64 }
 
 // commitVerifier schedules the tests of whether commits wait, and holds their result.
 type commitVerifier struct {
-	isTesting   atomic.Bool
-	failedUnder atomic.Pointer[commitConditions] // nil unless a test has found commits that did not wait
+	isTesting      atomic.Bool
+	isRetestNeeded atomic.Bool                      // The last test had no result.
+	failedUnder    atomic.Pointer[commitConditions] // nil unless a test has found commits that did not wait
 
 	// Only the agent's main loop uses these fields.
-	testedAt     time.Time
-	verifiedXmax int64 // The transactions below this ID are on the standbys, or have already led to a test.
-	testedXmax   int64 // The transactions below this ID have ended before the last test, or before the agent's start.
+	testedAt      time.Time
+	verifiedXmax  int64     // The transactions below this ID are on the standbys, or have already led to a test.
+	testedXmax    int64     // Those below this ID precede the last test or the agent's start, or are Matriarch's own.
+	untestedSince time.Time // when a later transaction was first seen; zero if there is none
+	restorePoint  time.Time // the last scheduled restore point that was discounted
+}
+
+// discountRestorePoint exempts the transactions of a new scheduled restore point from the test. Otherwise tests and
+// restore points would cause each other on an idle server.
+func (v *commitVerifier) discountRestorePoint(point time.Time, databases int, xmax int64) {
+	if !point.Equal(v.restorePoint) && v.testedXmax != 0 && xmax > v.testedXmax {
+		v.testedXmax = min(xmax, v.testedXmax+citus.TransactionsPerRestorePoint(databases))
+	}
+	v.restorePoint = point
 }
 
 // admitTest reports whether a test must begin now. That is so if a transaction has ended that the synchronous standbys
-// may not have, or if several have ended since the last test. An idle server is never tested. The argument isReplicated
-// says that the standbys have all WAL.
+// may not have, or if one has stayed untested for maxUntestedTime. An idle server is never tested. The argument
+// isReplicated says that the standbys have all WAL.
 func (v *commitVerifier) admitTest(now time.Time, xmax int64, isReplicated bool) bool {
 	if isReplicated {
 		v.verifiedXmax = xmax
 	}
 	v.testedXmax = cmp.Or(v.testedXmax, xmax)
-	isNeeded := xmax != v.verifiedXmax || xmax-v.testedXmax >= maxUntestedTransactions
+	isUntested := xmax > v.testedXmax || v.isRetestNeeded.Load()
+	if !isUntested {
+		v.untestedSince = time.Time{}
+	} else if v.untestedSince.IsZero() {
+		v.untestedSince = now
+	}
+	isNeeded := xmax != v.verifiedXmax || isUntested && now.Sub(v.untestedSince) >= maxUntestedTime
 	if !isNeeded || now.Sub(v.testedAt) < commitTestInterval || !v.isTesting.CompareAndSwap(false, true) {
 		return false
 	}
-	v.testedAt = now
-	v.verifiedXmax, v.testedXmax = xmax, xmax
+	v.isRetestNeeded.Store(false)
+	v.testedAt, v.untestedSince = now, time.Time{}
+	v.verifiedXmax, v.testedXmax = xmax, xmax+pgmanager.TransactionsPerCommitTest
 	return true
 }

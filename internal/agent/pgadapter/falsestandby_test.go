@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/pgmanager"
@@ -32,7 +33,7 @@ func TestSelectFalseSenders(t *testing.T) {
 	}
 }
 
-func TestCommitsAreTestedOnlyWhileStandbysLackOne(t *testing.T) {
+func TestCommitsAreTestedAtOnceIfStandbysLackOne(t *testing.T) {
 	var v commitVerifier
 	now := time.Now()
 	require.False(t, v.admitTest(now, 10, true), "the standbys have everything")
@@ -42,7 +43,36 @@ func TestCommitsAreTestedOnlyWhileStandbysLackOne(t *testing.T) {
 	v.isTesting.Store(false)
 	require.False(t, v.admitTest(now, 12, false), "the first test was too recent")
 	require.True(t, v.admitTest(now.Add(commitTestInterval), 12, false))
-	v.isTesting.Store(false)
-	require.False(t, v.admitTest(now.Add(time.Hour), 16, true), "only the test and a restore point have committed")
-	require.True(t, v.admitTest(now.Add(time.Hour), 12+maxUntestedTransactions, true), "the standbys never lag")
+}
+
+func TestEveryForeignTransactionLeadsToOneTest(t *testing.T) {
+	var v commitVerifier
+	var point time.Time
+	now, xmax := time.Now(), int64(10)
+	countTests := func(period time.Duration) (tests int) {
+		for end := now.Add(period); !now.After(end); now = now.Add(time.Second) {
+			v.discountRestorePoint(point, 30, xmax)
+			if v.admitTest(now, xmax, true) {
+				tests++
+				xmax += pgmanager.TransactionsPerCommitTest
+				v.isTesting.Store(false)
+			}
+		}
+		return tests
+	}
+	require.Zero(t, countTests(time.Minute), "the server is idle")
+	xmax++
+	require.Equal(t, 1, countTests(maxUntestedTime))
+	require.Zero(t, countTests(time.Minute), "only the test has committed")
+
+	xmax += citus.TransactionsPerRestorePoint(30)
+	require.Zero(t, countTests(0))
+	point = now
+	require.Zero(t, countTests(time.Minute), "only a restore point has committed")
+	xmax += citus.TransactionsPerRestorePoint(30) + 1
+	point = now
+	require.Equal(t, 1, countTests(time.Minute), "a client has committed beside a restore point")
+
+	v.isRetestNeeded.Store(true)
+	require.Equal(t, 1, countTests(time.Minute), "the last test had no result")
 }
