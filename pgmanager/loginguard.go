@@ -28,10 +28,10 @@ const (
 
 // LoginGuard finds the sessions whose locks block logins. Any role can block all logins, including those of standbys
 // and of Matriarch: it can queue for an exclusive lock on a catalog, because PostgreSQL checks the permission only
-// afterwards, and it can fill the lock table. The guard terminates such sessions. A session that holds an exclusive
-// lock normally had the permission, and is only reported. But PostgreSQL also holds the lock while it sends its
-// refusal, so a holder whose client does not read is disconnected. A client chooses parts of its process title, so no
-// title protects it.
+// afterwards, and it can fill the lock table with advisory locks. The guard terminates such sessions, except a
+// superuser's. A session that holds an exclusive lock normally had the permission, and is only reported. But PostgreSQL
+// also holds the lock while it sends its refusal, so a holder whose client does not read is disconnected. A client
+// chooses parts of its process title, so no title protects it.
 type LoginGuard struct {
 	host     *host.Host
 	sessions *host.Sessions
@@ -40,6 +40,7 @@ type LoginGuard struct {
 	// These maps say when each session that may be terminated was first seen. They are guarded by inspecting.
 	queuers, lockHogs, stuckWriters map[int]time.Time
 
+	superusers       atomic.Pointer[[]uint32] // The catalog of roles may be locked when these OIDs are needed.
 	ownLoginWaitedAt atomic.Pointer[time.Time]
 	finding          atomic.Pointer[loginFinding]
 	isMakingRoom     atomic.Bool
@@ -56,6 +57,22 @@ func (g *LoginGuard) Condition() fsm.Condition {
 		return f.condition
 	}
 	return fsm.Condition{}
+}
+
+// readSuperusers notes which roles are superusers. After an error, the previous list stays in effect.
+func (g *LoginGuard) readSuperusers(ctx context.Context, c *pgx.Conn) {
+	var roles []uint32
+	if c.QueryRow(ctx, "SELECT array_agg(oid) FROM pg_authid WHERE rolsuper").Scan(&roles) == nil {
+		g.superusers.Store(&roles)
+	}
+}
+
+// isOrdinaryRole reports whether an OID belongs to a role that is not known as a superuser. Prepared transactions and
+// the startup process have the OID 0.
+func (g *LoginGuard) isOrdinaryRole(role uint32) bool {
+	const bootstrapSuperuser = 10
+	known := g.superusers.Load()
+	return role != 0 && role != bootstrapSuperuser && (known == nil || !slices.Contains(*known, role))
 }
 
 // isOwnLoginWaiting reports whether a login of Matriarch waits for a lock.
@@ -112,7 +129,7 @@ func (g *LoginGuard) inspect(ctx context.Context, examine func(context.Context, 
 // uses no view or table, and so needs a catalog only if PostgreSQL has to plan it again.
 const catalogLocksSQL = `WITH sessions AS MATERIALIZED (
 		SELECT pid, datid, usesysid, state, application_name, wait_event FROM pg_stat_get_activity(NULL))
-	SELECT coalesce(l.pid, 0), NOT granted AND usesysid IS NOT NULL, mode IN ('AccessShareLock', 'RowExclusiveLock'),
+	SELECT coalesce(l.pid, 0), coalesce(usesysid, 0), NOT granted, mode IN ('AccessShareLock', 'RowExclusiveLock'),
 		coalesce(objid, database), coalesce(relation, 0),
 		coalesce(objid, database) IN (0, (SELECT datid FROM sessions WHERE pid = pg_backend_pid())),
 		granted AND wait_event IS NOT DISTINCT FROM 'ClientWrite'
@@ -124,8 +141,9 @@ const catalogLocksSQL = `WITH sessions AS MATERIALIZED (
 
 // catalogLock is a row of catalogLocksSQL.
 type catalogLock struct {
-	PID                int    // 0 for a prepared transaction
-	IsQueuedClient     bool   // A client's session waits for the lock. The startup process is no client.
+	PID                int // 0 for a prepared transaction
+	Role               uint32
+	IsQueued           bool
 	IsBlockedReader    bool   // The row is a wait of a login or of Matriarch, and not an exclusive lock.
 	Database, Relation uint32 // Database is 0 for a shared catalog, and Relation is 0 for a lock on a database.
 	AffectsMatriarch   bool   // The object is shared, or belongs to Matriarch's database.
@@ -156,7 +174,7 @@ func (g *LoginGuard) handleCatalogLocks(ctx context.Context, c *pgx.Conn) error 
 		if l.IsWritingToClient {
 			writing = append(writing, l.PID)
 		}
-		if l.AffectsMatriarch && l.IsQueuedClient {
+		if l.AffectsMatriarch && l.IsQueued && g.isOrdinaryRole(l.Role) {
 			queued = append(queued, l.PID)
 		} else if !host.TitleHasKind(host.ReadProcessTitle(l.PID), "startup") { // The primary names a replayed lock.
 			g.report(l.PID, describeSession(l.PID), false)
@@ -168,23 +186,25 @@ func (g *LoginGuard) handleCatalogLocks(ctx context.Context, c *pgx.Conn) error 
 }
 
 // largestLockerSQL finds a role that alone holds as many locks as the lock table has for all connections, and returns
-// its session with the most locks. That session may be terminated only if its role holds nearly all locks: otherwise
-// another role may have taken the rest of the table. Prepared transactions and the startup process have no role.
-const largestLockerSQL = `SELECT coalesce(pid, 0), usesysid IS NOT NULL AND of_role >= 0.95 * of_all
-	FROM (SELECT pid, usesysid, count(*) AS of_session, sum(count(*)) OVER (PARTITION BY usesysid) AS of_role,
+// its session with the most locks. It also says whether nearly all locks are that role's advisory locks. Otherwise
+// another role may have taken the rest of the table, or the session needs its locks, as a dump of many tables does.
+const largestLockerSQL = `SELECT coalesce(pid, 0), coalesce(usesysid, 0), advisory_of_role >= 0.95 * of_all
+	FROM (SELECT pid, usesysid, count(*) AS of_session, sum(count(*)) OVER role AS of_role,
+			sum(count(*) FILTER (WHERE locktype = 'advisory')) OVER role AS advisory_of_role,
 			sum(count(*)) OVER () AS of_all
 		FROM pg_lock_status() LEFT JOIN pg_stat_get_activity(NULL) USING (pid)
-		WHERE NOT fastpath AND mode <> 'SIReadLock' GROUP BY pid, usesysid) locks
+		WHERE NOT fastpath AND mode <> 'SIReadLock' GROUP BY pid, usesysid WINDOW role AS (PARTITION BY usesysid)) locks
 	WHERE of_role >= current_setting('max_locks_per_transaction')::int8 * current_setting('max_connections')::int8
 	ORDER BY of_role DESC, of_session DESC LIMIT 1`
 
 func (g *LoginGuard) handleFullLockTable(ctx context.Context, c *pgx.Conn) error {
 	var pid int
+	var role uint32
 	var isSoleCause bool
-	err := c.QueryRow(ctx, largestLockerSQL).Scan(&pid, &isSoleCause)
+	err := c.QueryRow(ctx, largestLockerSQL).Scan(&pid, &role, &isSoleCause)
 	switch {
 	case err != nil:
-	case isSoleCause:
+	case isSoleCause && g.isOrdinaryRole(role):
 		g.endIfPersistent(&g.lockHogs, []int{pid}, slowLogin/2, g.host.Postmaster.TerminateSession)
 	default:
 		g.report(pid, describeSession(pid), false)

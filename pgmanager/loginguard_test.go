@@ -30,6 +30,17 @@ func connectAs(n *pgtest.Node, role, statement string) *pgx.Conn {
 	return c
 }
 
+// logInAs is like connectAs, but the session belongs to the role from its login on. The password is the role's name.
+func logInAs(n *pgtest.Node, role, statement string) *pgx.Conn {
+	c, err := pgx.Connect(n.Ctx(), fmt.Sprintf("host=%s port=%d dbname=%s sslmode=disable user=%s password=%[4]s",
+		n.Host.Address, n.Host.Port, host.MaintenanceDB, role))
+	n.Must(err)
+	n.T.Cleanup(func() { pgxutil.Close(c) })
+	_, err = c.Exec(n.Ctx(), "SET default_transaction_read_only = off; "+statement)
+	n.Must(err)
+	return c
+}
+
 // probeUntil runs health checks, one after the other, until isDone returns true.
 func probeUntil(n *pgtest.Node, what string, isDone func() bool) {
 	n.T.Helper()
@@ -52,10 +63,10 @@ func isTerminationReported(n *pgtest.Node, c *pgx.Conn) bool {
 
 func TestLocksDoNotBlockLogins(t *testing.T) {
 	n := pgtest.Primary(t, func(c *host.Config) { c.Parameters["max_prepared_transactions"] = "1" })
-	n.SQL("CREATE ROLE guest")
+	n.SQL("CREATE ROLE guest LOGIN PASSWORD 'guest'")
 	n.Observe()
 	for _, catalog := range []string{"pg_class", "pg_database", "pg_db_role_setting", "pg_proc"} {
-		reader, locker := connectAs(n, "guest", "BEGIN; SELECT FROM "+catalog), connectAs(n, "guest", "")
+		reader, locker := connectAs(n, "guest", "BEGIN; SELECT FROM "+catalog), logInAs(n, "guest", "")
 		failed := make(chan error)
 		go func() {
 			_, err := locker.Exec(n.Ctx(), "CREATE RULE r AS ON INSERT TO "+catalog+" DO NOTHING")
@@ -68,7 +79,7 @@ func TestLocksDoNotBlockLogins(t *testing.T) {
 		pgxutil.Close(reader)
 	}
 
-	hog := connectAs(n, "guest", "")
+	hog := logInAs(n, "guest", "")
 	_, err := hog.Exec(n.Ctx(), "SELECT count(pg_advisory_lock(i)) FROM generate_series(1, 1000000) i")
 	require.Equal(t, "53200", pgxutil.State(err))
 	probeUntil(n, "terminated the session with all locks", func() bool { return isTerminationReported(n, hog) })
@@ -76,13 +87,14 @@ func TestLocksDoNotBlockLogins(t *testing.T) {
 	var pid int
 	preparer := connectAs(n, "guest", "SELECT pg_advisory_lock(-i) FROM generate_series(1, 100) i")
 	require.NoError(t, poll.Until(n.Ctx(), poll.Interval, func() (bool, error) {
-		return errors.Is(preparer.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, nil), pgx.ErrNoRows), nil
+		err := preparer.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, nil, nil)
+		return errors.Is(err, pgx.ErrNoRows), nil
 	}), "a session with few locks is blamed after the lock table was emptied")
 	_, err = preparer.Exec(n.Ctx(), `BEGIN; SELECT pg_advisory_xact_lock(i) FROM generate_series(1,
 		current_setting('max_locks_per_transaction')::int * current_setting('max_connections')::int) i;
 		PREPARE TRANSACTION 'p'`)
 	n.Must(err)
-	n.Must(preparer.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, nil))
+	n.Must(preparer.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, nil, nil))
 	require.Zero(t, pid, "a session is blamed for the locks of a prepared transaction")
 
 	holder := connectAs(n, n.Host.Superuser, "BEGIN; LOCK pg_authid")
@@ -96,7 +108,7 @@ func TestLocksDoNotBlockLogins(t *testing.T) {
 
 func TestRefusedLockerThatDoesNotReadIsDisconnected(t *testing.T) {
 	n := pgtest.Primary(t)
-	n.SQL("CREATE ROLE guest")
+	n.SQL("CREATE ROLE guest LOGIN PASSWORD 'guest'")
 	n.Observe()
 	locker := connectAs(n, "guest", "")
 	locker.PgConn().Frontend().Send(&pgproto3.Query{
@@ -110,32 +122,63 @@ func TestRefusedLockerThatDoesNotReadIsDisconnected(t *testing.T) {
 
 func TestLargestLockerIsSparedIfOthersFillTheTable(t *testing.T) {
 	n := pgtest.Primary(t, func(c *host.Config) { c.Parameters["max_prepared_transactions"] = "1" })
-	n.SQL("CREATE ROLE guest")
+	n.SQL("CREATE ROLE guest LOGIN PASSWORD 'guest'")
 	n.Observe()
 	dump := connectAs(n, n.Host.Superuser, `SELECT pg_advisory_lock(1, i) FROM generate_series(1,
 		current_setting('max_locks_per_transaction')::int * current_setting('max_connections')::int) i`)
 	var pid uint32
 	var mayTerminate bool
-	n.Must(dump.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, &mayTerminate))
+	n.Must(dump.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, nil, &mayTerminate))
 	require.True(t, mayTerminate)
 
 	connectAs(n, "guest", "BEGIN; SELECT pg_advisory_xact_lock(2, i) FROM generate_series(1, 1000) i; "+
 		"PREPARE TRANSACTION 'p'")
-	n.Must(dump.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, &mayTerminate))
+	n.Must(dump.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, nil, &mayTerminate))
 	require.Equal(t, dump.PgConn().PID(), pid)
 	require.False(t, mayTerminate)
 }
 
+func TestSessionThatLocksManyTablesIsSpared(t *testing.T) {
+	n := pgtest.Primary(t, func(c *host.Config) { c.Parameters["max_locks_per_transaction"] = "10" })
+	dump := connectAs(n, n.Host.Superuser, `BEGIN; DO $$BEGIN
+		FOR i IN 1..10 * current_setting('max_connections')::int LOOP
+			EXECUTE format('CREATE VIEW public.v%s AS SELECT', i);
+		END LOOP; END$$`)
+	var pid uint32
+	var mayTerminate bool
+	n.Must(dump.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, nil, &mayTerminate))
+	require.Equal(t, dump.PgConn().PID(), pid)
+	require.False(t, mayTerminate)
+}
+
+func TestSuperuserMayQueueForCatalog(t *testing.T) {
+	n := pgtest.Primary(t)
+	n.SQL("CREATE ROLE dba LOGIN SUPERUSER PASSWORD 'dba'")
+	n.Observe()
+	require.False(t, n.Monitor.Probe(n.Ctx(), false, func() {}).Failed)
+	reader, dba := logInAs(n, "dba", "BEGIN; SELECT FROM pg_authid"), logInAs(n, "dba", "")
+	vacuumed := make(chan error)
+	go func() {
+		_, err := dba.Exec(n.Ctx(), "VACUUM FULL pg_authid")
+		vacuumed <- err
+	}()
+	probeUntil(n, "named the session", func() bool {
+		return n.Logins.Condition().Args[0] == fmt.Sprint(dba.PgConn().PID())
+	})
+	pgxutil.Close(reader)
+	require.NoError(t, <-vacuumed)
+}
+
 func TestLockedViewsDoNotHideServerFromAgent(t *testing.T) {
 	n := pgtest.Primary(t)
-	n.SQL("CREATE ROLE guest")
+	n.SQL("CREATE ROLE guest LOGIN PASSWORD 'guest'")
 	n.SQL("SELECT pg_create_physical_replication_slot('s')")
 	n.Observe()
 	lockers := map[string]*pgx.Conn{}
 	views := []string{"pg_stat_replication", "pg_stat_wal_receiver", "pg_replication_slots", "pg_settings"}
 	for _, view := range views {
 		connectAs(n, "guest", "BEGIN; SELECT FROM "+view)
-		lockers[view] = connectAs(n, "guest", "")
+		lockers[view] = logInAs(n, "guest", "")
 		lockers[view].PgConn().Frontend().Send(
 			&pgproto3.Query{String: "CREATE RULE r AS ON INSERT TO " + view + " DO NOTHING"})
 		n.Must(lockers[view].PgConn().Frontend().Flush())

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -44,7 +45,20 @@ func (m *Monitor) ReadActivity() fsm.ServerActivity {
 		CheckedDiskWrites:          m.data.CheckedDisk().CountWrites(),
 		IsWaitingForDisk:           isWaitingForDisk,
 		IsWaitingForLock:           m.logins.isOwnLoginWaiting(), IsCheckingWALDisk: m.data.IsWritingTestFile(),
+		NewBackends: m.describeNewBackends(children),
 	}
+}
+
+func (m *Monitor) describeNewBackends(children []host.Process) (backends []fsm.BackendActivity) {
+	const maxAge = 2 * time.Minute // Progress does not excuse a login for so long.
+	for _, p := range children {
+		if age := p.Age(); age < maxAge {
+			backends = append(backends, fsm.BackendActivity{
+				PID: p.PID, Age: age, Wakeups: m.host.CountWakeups(p.PID), IsBusy: p.IsRunnable || p.IsWaitingForDisk,
+			})
+		}
+	}
+	return backends
 }
 
 // limitLockWaits makes a session's statements fail instead of waiting for a locked catalog.
@@ -64,7 +78,9 @@ func (m *Monitor) openTestSession(ctx context.Context, flushesWAL bool, onConnec
 	if flushesWAL {
 		statement = writeSQL
 	}
-	_, err = c.Exec(ctx, statement)
+	if _, err = c.Exec(ctx, statement); err == nil {
+		m.logins.readSuperusers(ctx, c)
+	}
 	return newHealthCheck(err, true)
 }
 
