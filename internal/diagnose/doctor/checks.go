@@ -379,6 +379,9 @@ func checkDiskSpace(f Facts, r *report) {
 		if d.FS == "nfs" || d.FS == "fuse" || d.FS == "tmpfs" || d.FS == "overlayfs" {
 			r.warn("use a local disk with ext4 or xfs",
 				"%s is on %s: fsync on this file system may hang, or may not survive a crash", d.Key, d.FS)
+		} else if d.HidesProgress && d.Key == "postgresql.data_dir" {
+			r.warn("use ext4 or xfs on a device with queue/iostats=1, or raise the setting unhealthy_after",
+				"%s is on a disk whose writes the kernel does not count: one slow flush counts as a hang", d.Key)
 		}
 	}
 	for _, failure := range f.RotationFailures {

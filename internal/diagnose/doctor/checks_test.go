@@ -164,6 +164,7 @@ var faults = []struct {
 	{"disk-space", Fail, "read-only", func(f *Facts) { f.Disks[0].ReadOnly = true }},
 	{"disk-space", Warn, "inodes", func(f *Facts) { f.Disks[0].Inodes = 5 }},
 	{"disk-space", Warn, "n1: no room", func(f *Facts) { f.RotationFailures = []string{"n1: no room"} }},
+	{"disk-space", Warn, "counts as a hang", func(f *Facts) { f.Disks[2].HidesProgress = true }},
 	{"disk-space", Warn, "nfs", func(f *Facts) { f.Disks[0].FS = "nfs" }},
 	{"disk-space", Fail, "permission denied", func(f *Facts) { f.Disks[0].Err = "permission denied" }},
 	{"disk-fsync", Fail, "every primary stops", func(f *Facts) { f.Disks[1].Worst = 4 * time.Second }},

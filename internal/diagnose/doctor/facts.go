@@ -80,6 +80,7 @@ type Disk struct {
 	ReadOnly            bool
 	Syncs               int
 	Median, Worst       time.Duration // duration of an 8 kB write followed by fdatasync
+	HidesProgress       bool          // The kernel has counted none of these writes.
 	Err                 string
 }
 

@@ -21,6 +21,7 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/util/blockdev"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
 	pghost "matriarch/pgmanager/host"
@@ -362,8 +363,11 @@ func gatherDisks(cfg config.Config, server osuser.Account) []Disk {
 			d.Syncs = before.Syncs
 			d.Median = before.Median
 			d.Worst = before.Worst
+			d.HidesProgress = before.HidesProgress
 		} else if !d.ReadOnly {
+			writes := blockdev.Device(d.Device).CountWrites()
 			timeSyncs(as, &d)
+			d.HidesProgress = d.Syncs > 0 && blockdev.Device(d.Device).CountWrites() == writes
 			timed[d.Device] = d
 		}
 		out = append(out, d)
