@@ -226,6 +226,7 @@ func TestArbiterProposesOnlyAboutItself(t *testing.T) {
 	}{
 		{newProposal(t, fsm.NodePut{Node: self}), true},
 		{newProposal(t, fsm.NodeRemove{Node: self.ID}), true},
+		{newProposal(t, fsm.NodePut{Node: self, Displaces: []fsm.NodeID{viewtest.Coord2}}), false},
 		{newProposal(t, fsm.NodePut{Node: withDatabase}), false},
 		{newProposal(t, fsm.NodePut{Node: inGroup}), false},
 		{newProposal(t, fsm.NodePut{Node: other}), false},

@@ -137,12 +137,12 @@ func isCommandForUsers(kind string) bool {
 	})
 }
 
-// describesCallingArbiter reports whether the command updates the caller's own record, and claims neither a server nor
-// a proxy.
+// describesCallingArbiter reports whether the command updates only the caller's own record, and claims neither a
+// server nor a proxy.
 func describesCallingArbiter(r rpc.Request, c fsm.NodePut) bool {
 	_, isNameAnID := r.State.Nodes[fsm.NodeID(c.Node.Name)] // Commands would confuse the name with that ID.
 	return c.Node.ID == r.From && !isNameAnID && c.Node.IsArbiter() && c.Node.Postgres == "" &&
-		!c.Node.Proxy.RoutesToCoordinator && !c.Node.Proxy.RoutesToWorkers
+		len(c.Displaces) == 0 && !c.Node.Proxy.RoutesToCoordinator && !c.Node.Proxy.RoutesToWorkers
 }
 
 func setsOnlyOperatorFields(_ rpc.Request, c fsm.OperationPut) bool {
