@@ -123,7 +123,10 @@ verify() {
   ids=$(describe_backups | jq -r .backup_id)
   for id in $ids; do
     message=$(remote LC_ALL=C barman verify-backup "$name" "$id" 2>&1) && continue
-    if grep -Eq "$damage" <<<"$message"; then
+    if grep -Eq '"base\.tar[.a-z0-9]*" is present on disk' <<<"$message"; then # All its files would seem missing.
+      unchecked+=" $id"
+      echo "backup $id is compressed: to check it, Barman needs pg_verifybackup of PostgreSQL 18 or later" >&2
+    elif grep -Eq "$damage" <<<"$message"; then
       echo "backup $id: $(grep -E -m 5 "$damage" <<<"$message" | tr '\n' ' ')"
     else
       unchecked+=" $id"

@@ -114,18 +114,21 @@ segments() {
 verify() {
   local dir tar file message
   check_repository
-  # Test one file at a time, because gzip exits at the first truncated file.
-  find "$backups" "$wal" -name '.?*' -prune -o -name '*.gz' -print0 | while read -rd '' file; do
-    message=$(gzip -t "$file" 2>&1) && continue
-    cat "$file" >/dev/null || die "could not read $file" # That says nothing about its content.
-    echo "$message"
-  done
   for dir in "$backups"/[0-9]*; do
-    [ -e "$dir" ] || continue
+    [ -r "$dir/" ] && [ -x "$dir/" ] || continue # The search below fails for such a directory.
     for tar in base $(grep -o '"Path": "pg_tblspc/[0-9]*' "$dir/backup_manifest" | grep -o '[0-9]*$' | sort -u); do
       [ -e "$dir/$tar.tar.gz" ] || echo "$dir/$tar.tar.gz is missing"
     done
   done
+  # Test one file at a time, because gzip exits at the first truncated file.
+  find "$backups" "$wal" -name '.?*' -prune -o -name '*.gz' -print0 | {
+    local unread=''
+    while read -rd '' file; do
+      message=$(gzip -t "$file" 2>&1) && continue
+      if cat "$file" >/dev/null; then echo "$message"; else unread=$file; fi # A read error is no damage.
+    done
+    [ -z "$unread" ] || die "could not read $unread"
+  }
 }
 
 create_empty_dir() { # DIR

@@ -102,29 +102,44 @@ segments() {
 
 can_read() { wal-g st cat "$@" >/dev/null 2>&1 </dev/null; }
 
+# Prints the paths of the files that a backup needs, as far as WAL-G has recorded them.
+list_parts() { # LABEL FILES
+  local metadata=basebackups_005/$1/files_metadata.json is_disabled
+  is_disabled=$(wal-g st cat "basebackups_005/$1_backup_stop_sentinel.json" | jq .FilesMetadataDisabled) || return
+  [ "$is_disabled" != true ] || return 0
+  echo "$metadata"
+  grep -qxF "$metadata" <<<"$2" || return 0
+  wal-g st cat "$metadata" | jq -r --arg in "${metadata%/*}/tar_partitions/" '.TarFileSets // {} | $in + keys[]'
+}
+
 # WAL-G has no command that checks file contents, so this decompresses every stored file and every part that a backup
-# lists.
+# lists. Only the compression formats have checksums.
 verify() {
-  local name names files file needed=() damaged=() has_decoded=false
+  local name names files file parts damaged=() unchecked=() has_decoded=false
   check_repository
   names=$(list | jq -r .label) # A backup that ends between these two lines must not seem to be incomplete.
   files=$(list_files -r)
   for name in $names; do
-    file=basebackups_005/$name/files_metadata.json
-    needed+=("$file")
-    grep -qxF "$file" <<<"$files" || continue
-    file=$(wal-g st cat "$file" | jq -r --arg in "${file%/*}/tar_partitions/" '.TarFileSets // {} | $in + keys[]')
-    needed+=("$file")
+    parts=$(list_parts "$name" "$files") || unchecked+=("could not read the metadata of backup $name")
+    sort -u <<<"$parts" | comm -23 - <(echo "$files") | sed -n 's/..*/& is missing/p'
   done
-  printf '%s\n' "${needed[@]}" | sort -u | comm -23 - <(echo "$files") | sed -n 's/..*/& is missing/p'
   while read -r file; do
     can_read --decrypt --decompress "$file" && has_decoded=true && continue
-    can_read "$file" || die "could not read $file" # That is a failure of the store, and says nothing about the file.
-    can_read --decrypt --decompress "$file" || damaged+=("$file")
-  done < <(grep -E '\.(lz4|lzma|zst|br)$' <<<"$files")
-  [ ${#damaged[@]} != 0 ] || return 0
-  $has_decoded || die "could not decode any file: check the key"
-  printf '%s is damaged\n' "${damaged[@]}"
+    if can_read "$file"; then
+      can_read --decrypt --decompress "$file" || damaged+=("$file")
+    else # That is a failure of the store, and says nothing about the file.
+      unchecked+=("could not read $file")
+      can_read $mark || break
+    fi
+  done < <(grep -E '\.(lz4|lzma|zst|br|gz)$' <<<"$files")
+  if file=$(grep -E -m 1 '(\.tar|/[0-9A-F]{24})$' <<<"$files"); then
+    unchecked+=("cannot check files without compression, such as $file: set WALG_COMPRESSION_METHOD")
+  fi
+  if [ ${#damaged[@]} != 0 ]; then
+    $has_decoded || die "could not decode any file: check the key"
+    printf '%s is damaged\n' "${damaged[@]}"
+  fi
+  [ ${#unchecked[@]} = 0 ] || die "$(printf '%s\n' "${unchecked[@]}")"
 }
 
 create_empty_dir() { # DIR

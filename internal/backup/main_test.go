@@ -198,7 +198,8 @@ func (s *site) sql(commands ...string) {
 func (s *site) findStored(part string) (largest string) {
 	s.t.Helper()
 	s.must(filepath.WalkDir(s.repository, func(path string, d os.DirEntry, err error) error {
-		if err == nil && !d.IsDir() && strings.Contains(path, part) && size(path) >= size(largest) {
+		isHistory := strings.Contains(filepath.Base(path), ".backup") // It may be larger than its compressed segment.
+		if err == nil && !d.IsDir() && !isHistory && strings.Contains(path, part) && size(path) >= size(largest) {
 			largest = path
 		}
 		return nil // Files that were removed during the walk are ignored.

@@ -323,7 +323,7 @@ func (p pgBackRest) Expire(ctx context.Context, labels []string, oldestKept stri
 
 var (
 	badFile   = regexp.MustCompile(`^((?:file missing|invalid) .+)`)
-	badBackup = regexp.MustCompile(`backup: (\S+), status: ([^,]+),`)
+	badBackup = regexp.MustCompile(`backup: (\S+), status: ([^,]+), total files checked: (\d+)`)
 	// readError matches a file that pgBackRest could not check, unless the error's code means invalid content.
 	readError = regexp.MustCompile(`^invalid result .*?: \[(\d+)\]`)
 	noInfo    = regexp.MustCompile(`No usable .+`)
@@ -361,14 +361,28 @@ func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 			files = append(files, m[1])
 		}
 	}, "--output=text", "--job-retry=1", "verify") // by default a damaged file is read again after 15 s
-	if err := cmp.Or(err, unread); err != nil {
-		return nil, wrapError(doing, err)
+	slices.Sort(files)
+	files = slices.Compact(files) // A bundle is named once for each file in it.
+	unchecked := cmp.Or(err, unread)
+	if line := noInfo.Find(report); line != nil { // pgBackRest has then checked nothing else.
+		unchecked = fmt.Errorf("%s (see 'pgbackrest --stanza=%s verify')", line, p.Name)
 	}
-	problems := noInfo.FindAllString(string(report), -1)
+	var problems []string
 	for _, m := range badBackup.FindAllStringSubmatch(string(report), -1) {
-		if m[2] != "valid" && m[2] != "in-progress" {
-			problems = append(problems, "backup "+m[1]+" is "+m[2])
+		label, status, checkedFiles := m[1], m[2], m[3]
+		hasBadFile := slices.ContainsFunc(files, func(line string) bool { return strings.Contains(line, label+"/") })
+		switch {
+		case status == "valid" || status == "in-progress":
+			continue
+		case status == "invalid" && checkedFiles == "0":
+			if err := p.confirmManifestDamage(ctx, label); err != nil {
+				unchecked = cmp.Or(unchecked, err)
+				continue
+			}
+		case status == "invalid" && unread != nil && !hasBadFile: // An unreadable file also causes this status.
+			continue
 		}
+		problems = append(problems, "backup "+label+" is "+status)
 	}
 	if len(files) > maxNamedFiles { // Keep the newest segments, which determine what can be restored.
 		slices.SortStableFunc(files,
@@ -377,10 +391,28 @@ func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 			fmt.Sprintf("%d more files are damaged or missing", len(files)-maxNamedFiles))
 	}
 	problems = append(problems, files...)
-	if len(problems) == 0 && strings.Contains(string(report), "status: error") {
+	if len(problems) == 0 && unchecked == nil && strings.Contains(string(report), "status: error") {
 		problems = append(problems, strings.Join(strings.Fields(string(report)), " "))
 	}
-	return problems, nil
+	return problems, wrapError(doing, unchecked)
+}
+
+// confirmManifestDamage returns nil if a backup's manifest can be read, but not loaded. It returns an error otherwise.
+// "pgbackrest verify" calls a backup invalid after any failure to load the manifest, even after a brief outage.
+func (p pgBackRest) confirmManifestDamage(ctx context.Context, label string) error {
+	unread := fmt.Errorf("the manifest of backup %s could not be read (see 'pgbackrest --stanza=%s verify')",
+		label, p.Name)
+	for _, file := range []string{"backup.manifest", "backup.manifest.copy"} {
+		_, code, err := p.call(ctx, nil, "--raw", "--ignore-missing", "repo-get", "backup/"+p.Name+"/"+label+"/"+file)
+		if err != nil && code != codeMissing {
+			return unread
+		}
+	}
+	// With --set, info loads the manifest.
+	if i, err := p.runInfo(ctx, "--set="+label); err != nil || i.Repo[0].Status.Code != statusOther {
+		return unread
+	}
+	return nil
 }
 
 func (p pgBackRest) Segments(ctx context.Context) (names []string, err error) {

@@ -147,7 +147,10 @@ func (s script) Verify(ctx context.Context) ([]string, error) {
 
 func (s script) Segments(ctx context.Context) ([]string, error) {
 	names, _, err := s.call(ctx, nil, nil, "segments")
-	return splitLines(names), wrapError("list the archived WAL", err)
+	if err != nil {
+		return nil, wrapError("list the archived WAL", err)
+	}
+	return splitLines(names), nil
 }
 
 func splitLines(out []byte) (all []string) {

@@ -93,6 +93,7 @@ type Tool interface {
 	// Segments names the WAL segments in the repository, of all timelines.
 	Segments(ctx context.Context) ([]string, error)
 	// Verify reads the whole repository, and returns a sentence for each damaged item. It need not detect missing WAL.
+	// An error means that something could not be checked. The problems that were found are returned with it.
 	Verify(ctx context.Context) (problems []string, err error)
 	// Tablespaces returns the original directory of each tablespace of a backup by OID. The map is never nil.
 	Tablespaces(ctx context.Context, label string) (map[string]string, error)
@@ -102,7 +103,8 @@ type Tool interface {
 
 // Runner runs a program as PostgreSQL's OS account until it exits or ctx ends, and returns its standard output.
 // PostgreSQL's programs come first in PATH. onLine is called with each line of standard error. An error wraps
-// *exec.ExitError, or exec.ErrNotFound or fs.ErrNotExist if the program is not installed.
+// *exec.ExitError, or exec.ErrNotFound or fs.ErrNotExist if the program is not installed. The output is
+// also returned with an *exec.ExitError.
 type Runner interface {
 	RunProgram(ctx context.Context, argv, env []string, onLine func(line string)) ([]byte, error)
 }
@@ -161,8 +163,37 @@ func (s checkedTool) List(ctx context.Context) ([]Backup, error) {
 	return backups, err
 }
 
+// RequireAllRepos returns a tool that fails to read while one repository is unreadable. A caller needs it to find the
+// end of the archive, because that repository may have the last segments.
+func RequireAllRepos(t Tool) Tool {
+	switch t := t.(type) {
+	case checkedTool:
+		t.Tool = RequireAllRepos(t.Tool)
+		return t
+	case pgBackRest:
+		t.needsAllRepos = true
+		return t
+	}
+	return t // A script has only one repository.
+}
+
+// ExplainMissingSegment is for a restore that has failed because no readable repository has a WAL segment. It returns
+// an error that names an unreadable repository, or nil if there is none and the segment is really missing.
+func ExplainMissingSegment(ctx context.Context, r Reader, segment string) error {
+	repos, err := r.Repositories(ctx)
+	for _, repo := range repos {
+		if repo.Err != nil && len(repos) > 1 {
+			return message.Errorf("could not fetch WAL segment %s: repo%d cannot be read, and no other repository "+
+				"has the segment: %w;\nHINT: repair that repository, or choose an earlier target",
+				segment, repo.ID, repo.Err)
+		}
+	}
+	return wrapError("fetch WAL segment "+segment, err)
+}
+
 // Reader is the read-only subset of Tool: its methods change nothing in the repository.
 type Reader interface {
+	Repositories(ctx context.Context) ([]Repository, error)
 	Get(ctx context.Context, name, path string) error
 	List(ctx context.Context) ([]Backup, error)
 	Segments(ctx context.Context) ([]string, error)

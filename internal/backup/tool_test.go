@@ -40,6 +40,7 @@ var contract = []struct {
 	{"damage is found", testVerify},
 	{"a backup is restored and opened", testRestore},
 	{"old backups expire", testExpire},
+	{"Barman's compressed backup is not damaged", testCompressedBarmanBackup},
 	{"the server's timeouts do not apply", testServerTimeouts},
 	{"a damaged page", testDamagedPage},
 }
@@ -368,7 +369,37 @@ func testVerify(s *site) {
 	s.must(os.Chmod(files[0], 0))
 	problems, err := s.Verify(s.ctx())
 	require.Error(s.t, err, "a file that cannot be read is neither damaged nor intact: %q", problems)
-	s.must(os.Chmod(files[0], 0o600))
+	require.Empty(s.t, problems)
+	whole, err := os.ReadFile(files[2])
+	s.must(errors.Join(err, os.Truncate(files[2], size(files[2])/2)))
+	problems, err = s.Verify(s.ctx())
+	require.Error(s.t, err)
+	require.Equal(s.t, []string{last}, SegmentsIn(strings.Join(problems, "\n")), "the damage is reported all the same")
+	require.NotContains(s.t, strings.Join(problems, "\n"), all[0].Label)
+	s.must(errors.Join(os.Chmod(files[0], 0o600), os.WriteFile(files[2], whole, 0o600)))
+	if s.kind.name == "pgBackRest" || s.kind.name == "pgBackRest as in the guide" {
+		testVerifyManifest(s, all[0].Label)
+	}
+}
+
+func testVerifyManifest(s *site, label string) {
+	dir := filepath.Join(s.repository, "backup", "group", label)
+	s.must(os.Chmod(dir, 0))
+	problems, err := s.Verify(s.ctx())
+	require.ErrorContains(s.t, err, "could not be read")
+	require.Empty(s.t, problems)
+	s.must(os.Chmod(dir, 0o700)) //nolint:gosec // It is a directory.
+
+	tool := s.Tool.(checkedTool).Tool.(pgBackRest)
+	require.Error(s.t, tool.confirmManifestDamage(s.ctx(), label), "the outage has ended")
+
+	manifest := filepath.Join(dir, "backup.manifest")
+	whole, err := os.ReadFile(manifest)
+	s.must(errors.Join(err, os.Truncate(manifest, 500), os.Truncate(manifest+".copy", 500)))
+	problems, err = s.Verify(s.ctx())
+	s.must(err)
+	require.Contains(s.t, problems, "backup "+label+" is invalid")
+	s.must(errors.Join(os.WriteFile(manifest, whole, 0o600), os.WriteFile(manifest+".copy", whole, 0o600)))
 }
 
 func testRestore(s *site) {
@@ -634,6 +665,11 @@ func TestReaderNeedsAllRepositories(t *testing.T) {
 	require.ErrorContains(t, err, "repo1 cannot be read")
 	_, _, err = NewReader(t.Context(), fsm.PgBackRest, Server{Name: "shop"}, 17, true, info)
 	require.NoError(t, err)
-	_, err = pgBackRest{run: info, needsAllRepos: true}.Segments(t.Context())
-	require.ErrorContains(t, err, "repo1 cannot be read", "the repository has failed during the restore")
+	tool, err := New(fsm.PgBackRest, Server{Name: "shop"}, info)
+	require.NoError(t, err)
+	_, err = RequireAllRepos(tool).Segments(t.Context())
+	require.ErrorContains(t, err, "repo1 cannot be read")
+	_, err = tool.Segments(t.Context())
+	require.NoError(t, err)
+	require.ErrorContains(t, ExplainMissingSegment(t.Context(), tool, "X"), "segment X: repo1 cannot be read")
 }

@@ -9,10 +9,13 @@ import (
 	"os/exec"
 	"os/user"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
+
+	"github.com/stretchr/testify/require"
 )
 
 // testDamagedPage checks that a backup which reads a page with a wrong checksum is not usable, and names the file.
@@ -37,6 +40,36 @@ func testDamagedPage(s *site) {
 	if created != nil || !slices.ContainsFunc(after, namesFile) {
 		s.t.Errorf("error %v, backups %+v; want ErrChecksums or a failed backup that names %s", created, after, file)
 	}
+}
+
+// testCompressedBarmanBackup verifies a backup in tar format, which pg_verifybackup reads only from version 18 on.
+func testCompressedBarmanBackup(s *site) {
+	if s.kind.script != "barman.sh" {
+		return
+	}
+	path := s.repository + ".home/.barman.conf"
+	plain, err := os.ReadFile(path)
+	s.must(err)
+	write(s.t, path, string(plain)+"backup_compression = gzip\nbackup_compression_level = 1\n")
+	s.must(s.Create(s.ctx(), true, nil))
+	write(s.t, path, string(plain))
+	problems, err := s.Verify(s.ctx())
+	require.Empty(s.t, problems, "error: %v", err)
+}
+
+// readGuideOptions returns the options of the guide's sample pgbackrest.conf, except those that locate the repository.
+func readGuideOptions(s *site) (options []string) {
+	guide, err := os.ReadFile("../../docs/guide/backup.md")
+	s.must(err)
+	_, sample, _ := strings.Cut(string(guide), "[global]")
+	sample, _, _ = strings.Cut(sample, "```")
+	for option := range strings.FieldsSeq(sample) {
+		if !regexp.MustCompile(`^repo1-(type|path|s3-)`).MatchString(option) {
+			options = append(options, option)
+		}
+	}
+	require.Contains(s.t, options, "repo1-cipher-type=aes-256-cbc")
+	return options
 }
 
 func testServerTimeouts(s *site) {
@@ -66,6 +99,14 @@ var kinds = []kind{
 		name: "pgBackRest", tool: "pgbackrest", needs: []string{"pgbackrest"},
 		env: func(s *site, repository string) []string {
 			return s.pgBackRest(repository, "repo1-path="+repository)
+		},
+	},
+	{
+		name: "pgBackRest as in the guide", tool: "pgbackrest", needs: []string{"pgbackrest"}, long: true,
+		env: func(s *site, repository string) []string {
+			options := append(readGuideOptions(s), "repo1-path="+repository, "lock-path="+repository+".lock")
+			write(s.t, repository+".conf", "[global]\nlog-level-file=off\n"+strings.Join(options, "\n"))
+			return []string{"PGBACKREST_CONFIG=" + repository + ".conf"}
 		},
 	},
 	{

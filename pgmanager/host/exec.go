@@ -213,6 +213,7 @@ const outputIsLogged = "see 'matriarch logs' for its output"
 // archive_command. It returns the standard output, and passes each line of standard error to onLine. PostgreSQL's
 // programs come first in PATH. An error wraps *exec.ExitError, or exec.ErrNotFound or fs.ErrNotExist if the program is
 // not installed. The last lines of standard error are then logged. They are not in the error, which viewers can read.
+// The standard output is also returned with an *exec.ExitError.
 //
 // RunProgram returns soon after ctx ends. A process that is blocked on a hung file system cannot be killed, so it is
 // abandoned and exits when the file system responds.
@@ -275,10 +276,13 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 		}
 	}
 	err := cmp.Or(context.Cause(ctx), r.err)
-	if _, hasExited := errors.AsType[*exec.ExitError](err); hasExited && lines.String() != "" && !h.QuotesPrograms {
-		return nil, fmt.Errorf("%s: %w (%s)", name, err, outputIsLogged)
-	}
-	if err != nil {
+	_, hasExited := errors.AsType[*exec.ExitError](err)
+	switch {
+	case hasExited && lines.String() != "" && !h.QuotesPrograms:
+		return r.out, fmt.Errorf("%s: %w (%s)", name, err, outputIsLogged)
+	case hasExited:
+		return r.out, fmt.Errorf("%s: %w", name, err)
+	case err != nil:
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
 	return r.out, nil

@@ -123,7 +123,7 @@ func TestRunProgram(t *testing.T) {
 	const script = `echo "$GIVEN $1 $(id -un) $(command -v pg_controldata)"; echo one >&2; printf two >&2; exit 3`
 	out, err := sh(n.Ctx(), script, "a b")
 	want := "this a b " + n.Host.Account.Name + " " + n.Host.Tools().Path("pg_controldata") + "\n"
-	if code(err) != 3 || strings.Join(stderrLines, ",") != "one,two" {
+	if code(err) != 3 || out != want || strings.Join(stderrLines, ",") != "one,two" {
 		t.Errorf("stdout %q, error %v, stderr %q; want stdout %q", out, err, stderrLines, want)
 	}
 	out, err = sh(n.Ctx(), "sleep 300 & echo done")

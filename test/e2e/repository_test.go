@@ -238,6 +238,7 @@ func TestRestoreWhileRepositoryIsMissing(t *testing.T) {
 	c, p, name := backedUpAlone(t)
 	addSecondRepository(c, p, name)
 	p.Exec("app", "INSERT INTO kept VALUES (2)")
+	needed := archiveNow(c, p)
 	target := query[time.Time](t, p, "SELECT now()")
 	p.Exec("app", "INSERT INTO kept VALUES (4)")
 	archivedInState(c)
@@ -251,6 +252,21 @@ func TestRestoreWhileRepositoryIsMissing(t *testing.T) {
 		return nil
 	})
 	wantOutput(t, p.CLI("restore", "--to", "latest", "--yes"), false, "archiving is failing")
-	mustRun(t, p, "restore", "--to", target.Format(time.RFC3339Nano), "--yes")
+
+	// Only the missing repository has a segment.
+	to := target.Format(time.RFC3339Nano)
+	wantOutput(t, p.CLI("backup", "verify"), false, "repo1")
+	files, _ := filepath.Glob(filepath.Join(c.Dir, "repo2", "archive", name, "*", "*", needed+"-*"))
+	require.Len(t, files, 1)
+	aside := filepath.Join(c.Dir, "repo2", "aside")
+	require.NoError(t, os.Rename(files[0], aside))
+	wantOutput(t, p.CLI("backup", "open", "--to", to), false, needed+": repo1 cannot be read")
+	wantOutput(t, p.CLI("restore", "--to", to, "--yes"), false, needed+": repo1 cannot be read")
+	require.NoError(t, os.Rename(aside, files[0]))
+
+	mustRun(t, p, "restore", "--to", to, "--yes")
 	wantNumber(t, p, "SELECT sum(n) FROM kept", 3)
+
+	restartWithoutData(c)
+	wantOutput(t, p.CLI("restore", "--to", "latest", "--yes"), false, "repo1 cannot be read, and may have commits")
 }

@@ -225,18 +225,9 @@ func (jobs *Runner) verifyBackups(ctx context.Context) (problems []string, err e
 	damaged := map[int][]string{}
 	var toolProblems []string
 	for _, r := range repos {
-		var found []string
-		var backups []fsm.Backup
-		if r.Err == nil {
-			found, r.Err = t.Select(r.ID).Verify(ctx)
-		}
-		if r.Err == nil {
-			backups, r.Err = t.Select(r.ID).List(ctx)
-		}
-		if r.Err == nil {
-			damaged[r.ID] = archive.ParseDamagedNames(found, backups)
-		} else {
-			found = append(found, r.Err.Error())
+		found, names, isChanged := verifyRepository(ctx, t.Select(r.ID), r, s.Groups[jobs.Env.Group()].Backups)
+		if isChanged {
+			damaged[r.ID] = names
 		}
 		for _, text := range found {
 			if len(repos) > 1 {
@@ -253,4 +244,25 @@ func (jobs *Runner) verifyBackups(ctx context.Context) (problems []string, err e
 		problems = append(problems, err.Error())
 	}
 	return slices.Concat(problems, archive.DescribeProblems(jobs.Env.GroupState()), toolProblems), nil
+}
+
+// verifyRepository verifies one repository. It returns a message for each problem, and the names of the damaged parts
+// if these replace the known ones. A verification that could not check everything only adds to the known damage.
+func verifyRepository(
+	ctx context.Context, t backup.Tool, r backup.Repository, known fsm.GroupBackups,
+) (problems, damaged []string, isChanged bool) {
+	if r.Err != nil {
+		return []string{r.Err.Error()}, nil, false
+	}
+	found, verifyErr := t.Verify(ctx)
+	backups, listErr := t.List(ctx)
+	err := cmp.Or(verifyErr, listErr)
+	if err == nil {
+		return found, archive.ParseDamagedNames(found, backups), true
+	}
+	if listErr != nil {
+		backups = fsm.BackupsIn(known.Catalog, r.ID)
+	}
+	damaged = archive.ParseDamagedNames(slices.Concat(known.Repository(r.ID).Damaged, found), backups)
+	return append(found, err.Error()), damaged, len(found) > 0
 }

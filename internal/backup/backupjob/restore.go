@@ -1,6 +1,7 @@
 package backupjob
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -262,7 +263,11 @@ func (jobs *Runner) restoreFromBackup(
 	}
 	if g.Restore != nil && g.Restore.GroupIsDown { // The lost primary may have archived more than it has reported.
 		p.ArchiveJobs = s.Cluster.Settings.ArchiveJobs()
-		p.ArchivedSegments, err = t.Segments(ctx)
+		lister := t
+		if g.Restore.Latest {
+			lister = backup.RequireAllRepos(t)
+		}
+		p.ArchivedSegments, err = lister.Segments(ctx)
 		if err != nil {
 			return err
 		}
@@ -287,9 +292,19 @@ func (jobs *Runner) restoreFromBackup(
 	defer jobs.trackRestoreProgress(&p, from, g.Archived.LSN, stepPrefix)()
 	jobs.Archiver.TakeMissedSegment()
 	if err := jobs.pg.Restorer.BuildCopy(ctx, p); err != nil {
-		if name := jobs.Archiver.TakeMissedSegment(); name != "" && ctx.Err() == nil {
+		name := jobs.Archiver.TakeMissedSegment()
+		short, isShort := errors.AsType[*rebuild.WALEndsEarlyError](err)
+		if !isShort {
+			short = &rebuild.WALEndsEarlyError{}
+		}
+		if missing := cmp.Or(name, short.MissingSegment); missing != "" && ctx.Err() == nil {
+			if unreadable := backup.ExplainMissingSegment(ctx, t, missing); unreadable != nil {
+				return fmt.Errorf("%s%w", s.Label(g.ID).Prefix(), unreadable)
+			}
+		}
+		if name != "" && ctx.Err() == nil {
 			before := "a target before this segment"
-			if short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok && !short.LatestTime.IsZero() {
+			if !short.LatestTime.IsZero() {
 				before += " (the latest is " + short.LatestTime.Format(time.RFC3339Nano) + ")"
 			}
 			return message.Errorf("WAL segment %s%s is missing from the archive:"+

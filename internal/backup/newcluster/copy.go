@@ -252,6 +252,11 @@ func (c *Copier) buildCopy(
 		})
 	})
 	err = c.PG.Restorer.BuildCopy(ctx, p) // The callbacks in p fill in result.
+	if short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok && short.MissingSegment != "" {
+		if unreadable := backup.ExplainMissingSegment(ctx, g, short.MissingSegment); unreadable != nil {
+			return result, unreadable
+		}
+	}
 	return result, g.explainShortWAL(err, p, target)
 }
 
