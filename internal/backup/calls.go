@@ -21,8 +21,8 @@ var CreateRestorePoint = rpc.Declare(rpc.Call[string, fsm.RestorePoint]{
 })
 
 // ArchiveCurrentWAL is the RPC that makes a primary archive all WAL that it has written so far. The answer is the end
-// of the archive.
+// of the archive. A backlog may take any time, so the caller limits only a standstill.
 var ArchiveCurrentWAL = rpc.Declare(rpc.Call[rpc.None, fsm.LSN]{
-	Name: "backup_archive_wal", Timeout: 5 * time.Minute, WrapError: rpc.NameNode,
+	Name: "backup_archive_wal", Timeout: rpc.NoTimeout, WrapError: rpc.NameNode,
 	Purpose: "archive the current WAL", Allowed: rpc.OperatorLevel,
 })

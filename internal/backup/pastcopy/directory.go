@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 
 	"matriarch/internal/util/message"
@@ -66,6 +67,11 @@ func RemoveAbandoned(ctx context.Context, stateDir string, account osuser.Accoun
 	if filepath.Base(string(dir)) != dirName {
 		return
 	}
+	if _, err := os.Lstat(string(dir)); err != nil { // The record stays for the next start, or the next copy.
+		onError(message.Errorf("%w:\nHINT: mount its disk and restart the agent; if the copy is gone, delete %s",
+			err, record.Name()))
+		return
+	}
 	empty := exec.CommandContext(ctx, "rm", "-rf", "--", string(dir)) //nolint:gosec // our record
 	empty.Dir, empty.Env, empty.SysProcAttr = "/", account.Environment(), account.ProcessAttributes()
 	remove, err := startRemover(ctx, record)
@@ -81,9 +87,33 @@ func RemoveAbandoned(ctx context.Context, stateDir string, account osuser.Accoun
 	}()
 }
 
+// agentReadOnlyDirs lists what ProtectHome and ProtectSystem in the agent's systemd unit make read-only.
+var agentReadOnlyDirs = []string{"/home/", "/root/", "/run/user/", "/usr/", "/boot/", "/efi/", "/etc/"}
+
+// checkAgentCanDelete returns an error if the agent could not delete a copy in parent after a crash of the host. The
+// agent's own state directory shows where the operator has lifted that restriction.
+func checkAgentCanDelete(stateDir, parent string) error {
+	parent, parentErr := filepath.EvalSymlinks(parent)
+	stateDir, stateErr := filepath.EvalSymlinks(stateDir)
+	if err := errors.Join(parentErr, stateErr); err != nil {
+		return fmt.Errorf("could not create a directory for the copy: %w", err)
+	}
+	for _, dir := range agentReadOnlyDirs {
+		if strings.HasPrefix(parent+"/", dir) && !strings.HasPrefix(stateDir+"/", dir) {
+			return message.Errorf("cannot put the copy below %s:"+
+				"\nDETAIL: the agent may not write there, so it could not delete the copy after a crash of the host:"+
+				diskHint, filepath.Clean(dir))
+		}
+	}
+	return nil
+}
+
 // createDirectory creates an empty directory for the copy in parent. It exists until remove is called, or this process
 // dies.
 func createDirectory(ctx context.Context, stateDir, parent string) (dir string, remove func() error, err error) {
+	if err := checkAgentCanDelete(stateDir, parent); err != nil {
+		return "", nil, err
+	}
 	record, err := lockRecord(stateDir, os.O_CREATE)
 	if err != nil {
 		return "", nil, err
@@ -106,6 +136,9 @@ func createDirectory(ctx context.Context, stateDir, parent string) (dir string, 
 	if err = os.Mkdir(dir, 0o700); err == nil {
 		_, err = record.WriteAt([]byte(dir), 0)
 		err = errors.Join(err, record.Sync(), os.Chmod(dir, 0o755)) //nolint:gosec // postgres must enter it.
+	}
+	if errors.Is(err, os.ErrExist) {
+		err = message.Errorf("%w:\nHINT: delete it, unless another node's 'matriarch backup open' is using it", err)
 	}
 	if err != nil {
 		return "", nil, errors.Join(fmt.Errorf("could not create a directory for the copy: %w", err), remove())

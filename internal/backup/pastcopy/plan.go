@@ -4,13 +4,17 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/backup"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/pgmanager/datadir"
 	"matriarch/transport/rpc"
 )
@@ -59,6 +63,11 @@ func requireBackup(s *fsm.State, from fsm.Source, id fsm.GroupID) error {
 func checkRoom(dir string, from fsm.Source) error {
 	need := int64(reserve)
 	for _, part := range from.Parts {
+		if part.Size <= 0 {
+			return message.Errorf("cannot check the disk space: the size of backup %s is unknown:"+
+				"\nHINT: make the backup program's list command print \"size\", and run 'matriarch backup verify'",
+				part.Backup)
+		}
 		need += part.Size + part.Size/10 // The data may have grown since the backup.
 	}
 	free, err := datadir.FreeBytes(dir)
@@ -94,9 +103,42 @@ func (c *Copy) archiveUpTo(ctx context.Context, id fsm.GroupID, to time.Time) (f
 			"\nHINT: choose a time up to %s", c.State.Label(id), g.Archived.To.Format(time.RFC3339))
 	}
 	c.Printf("waiting for %s to archive its current WAL", primary.Name)
-	end, err := backup.ArchiveCurrentWAL.Send(ctx, c.Client, primary, rpc.None{})
+	end, err := c.archiveCurrentWAL(ctx, primary, g.Archived.LSN)
+	if poll.IsStalled(err) {
+		err = message.Errorf("%w:\nHINT: see 'matriarch status'", err)
+	}
 	if err != nil {
 		return 0, fmt.Errorf("could not archive the current WAL: %w", err)
 	}
 	return end, nil
+}
+
+// archiveStallLimit is how long the end of an archive may stand still while a copy waits for it.
+const archiveStallLimit = 5 * time.Minute
+
+// archiveCurrentWAL makes a primary archive its WAL, and shows how far the archive has grown beyond start.
+func (c *Copy) archiveCurrentWAL(ctx context.Context, primary fsm.Node, start fsm.LSN) (end fsm.LSN, err error) {
+	var archived atomic.Int64 // bytes
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	watcher.Go(func() {
+		var meter progress.Meter
+		live := tty.NewLive(c.Progress)
+		for poll.Sleep(ctx, time.Second) {
+			st, err := admin.Status.Send(ctx, c.Client, primary, rpc.None{})
+			if err != nil || st.State == nil { // A primary that stays silent causes a standstill.
+				continue
+			}
+			archived.Store(int64(max(st.State.Groups[primary.Group].Archived.LSN, start) - start))
+			stats := progress.Stats{Activity: "archiving WAL", Done: archived.Load()}
+			live.Show(progress.Task{Name: primary.Name, Stats: meter.Measure(time.Now(), stats)})
+		}
+	})
+	err = poll.WhileAdvancing(ctx, archiveStallLimit, archived.Load, func(ctx context.Context) (err error) {
+		end, err = backup.ArchiveCurrentWAL.Send(ctx, c.Client, primary, rpc.None{})
+		return err
+	})
+	return end, err
 }
