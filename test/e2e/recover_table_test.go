@@ -54,6 +54,19 @@ func (p openedPast) query(sql string) string {
 	return string(out)
 }
 
+// wantIsolated checks that the copy has no way to production or to the repository, and admits no ordinary role.
+func (p openedPast) wantIsolated() {
+	p.t.Helper()
+	require.Equal(p.t, "off||0\n", p.query("SELECT current_setting('archive_mode'), "+
+		"current_setting('listen_addresses'), current_setting('max_logical_replication_workers')"))
+	root := filepath.Dir(filepath.Dir(p.Host))
+	require.Equal(p.t, "t\n", p.query("SELECT bool_and(starts_with(nodename, '"+root+"/')) FROM pg_dist_node"))
+	out, err := exec.CommandContext(p.t.Context(), findPostgresProgram(p.t, "psql"), //nolint:gosec // the test's copy
+		"-Xw", "-h", p.Host, "-p", fmt.Sprint(p.Port), "-U", "tenant", "-c", "", cluster.Database).CombinedOutput()
+	require.Error(p.t, err)
+	require.Contains(p.t, string(out), "no pg_hba.conf entry")
+}
+
 // end sends a signal to the command, and waits until the copy is deleted.
 func (p openedPast) end(signal syscall.Signal) {
 	p.t.Helper()
@@ -79,6 +92,7 @@ func TestTenantGetsItsRowsBack(t *testing.T) {
 	c := startGroupsWithBackups(t, []string{"a1"}, []string{"b1"})
 	coordinator := c.WaitPrimary(0)
 	waitMetadataInSync(c, coordinator)
+	coordinator.Exec("app", "CREATE ROLE tenant LOGIN")
 	for _, isDistributed := range []bool{false, true} {
 		coordinator.Exec("app", "DROP TABLE IF EXISTS orders",
 			"CREATE TABLE orders (tenant int, id int, state text, PRIMARY KEY (tenant, id))")
@@ -101,6 +115,7 @@ func TestTenantGetsItsRowsBack(t *testing.T) {
 		past := openPast(t, coordinator, findTimeBeforeDelete(t, c, group, file))
 		require.True(t, past.GroupsMayDiffer)
 		require.Equal(t, "1091\n", past.query("SELECT count(*) FROM orders WHERE state <> 'today'"))
+		past.wantIsolated()
 		manual(t, "Load the rows").run(coordinator,
 			"psql -h /var/lib/matriarch/matriarch-past/0/run", findPostgresProgram(t, "psql")+" -h "+past.Host)
 		past.end(syscall.SIGINT)

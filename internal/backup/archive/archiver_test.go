@@ -413,6 +413,28 @@ func TestOlderHistoryFilesAreUploaded(t *testing.T) {
 	})
 }
 
+func TestPromotionSkipsArchivedHistoryFiles(t *testing.T) {
+	for unavailable, isUploaded := range map[string]bool{"": false, "not mounted": true} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newFixture(t, "a")
+			r.changeGroup(func(g *fsm.Group) {
+				g.Grants = []fsm.Grant{
+					{Holder: "a", Timeline: 2},
+					{Epoch: ep(1), Holder: "a", Timeline: 3, Parent: 2, Fork: 5*size + 100},
+				}
+				archivedUpTo(3, 6)(g)
+				g.Backups.Repositories = []fsm.Repository{{Unavailable: unavailable}}
+			})
+			var pushed []string
+			r.store.push = func(_ context.Context, name string) error { pushed = append(pushed, name); return nil }
+			r.pg.historyFiles = []string{"00000002.history", "00000003.history"}
+			r.wantCode(r.startPush(t.Context(), name(3, 6)), 0)
+			require.Contains(t, pushed, "00000003.history")
+			require.Equal(t, isUploaded, slices.Contains(pushed, "00000002.history"), pushed)
+		})
+	}
+}
+
 // TestStandbyMarksArchivedFilesDone checks that, while archive_command waits for one file, the other files are marked
 // as done as soon as the primary has archived them.
 func TestStandbyMarksArchivedFilesDone(t *testing.T) {

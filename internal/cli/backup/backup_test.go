@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/progress"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 )
@@ -31,6 +32,15 @@ func TestBackupList(t *testing.T) {
 	if got.Code != 1 || !strings.Contains(got.Err, "config set backup=pgbackrest") {
 		t.Errorf("without a tool: %+v", got)
 	}
+}
+
+func TestBackupListShowsProgress(t *testing.T) {
+	f := clitest.BackedUp()
+	f.EditGroup(0, func(g *fsm.Group) { g.Backups.Run = &fsm.BackupRun{Node: viewtest.Coord1, At: viewtest.Now} })
+	own := f.Nodes[viewtest.Coord1]
+	own.Progress = progress.Stats{Activity: "backing up", Done: 1 << 20, Total: 4 << 20}
+	f.Nodes[viewtest.Coord1] = own
+	clitest.WantPhrases(t, clitest.Invoke(t, f, "", "backup", "list").Out, "Progress: backing up [##........] 25 %")
 }
 
 func TestListsShowTheArchive(t *testing.T) {
