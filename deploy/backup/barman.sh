@@ -72,7 +72,8 @@ get() { # NAME PATH
 }
 
 create() { # full|incremental
-  on_primary switch-wal --force --archive "$name" >&2 # Barman needs one archived WAL file before the first backup.
+  # Barman needs one archived WAL file before the first backup. Its default of 30 seconds is too short for a backlog.
+  on_primary switch-wal --force --archive --archive-timeout 3600 "$name" >&2
   output=$(mktemp)
   trap 'rm -f "$output"' EXIT
   # Only backup_method = postgres verifies checksums: Barman then repeats the messages of pg_basebackup.
