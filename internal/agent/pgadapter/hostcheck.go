@@ -3,7 +3,9 @@ package pgadapter
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -26,6 +28,8 @@ const (
 	maxHostCheckAge  = 5 * time.Minute
 	// electionCheckTimeout limits how long a check of the host delays the answer in an election.
 	electionCheckTimeout = 2 * time.Second
+	// firstCheckLimit is for how long a member withholds that answer while every check of its new server fails.
+	firstCheckLimit = 15 * time.Second
 )
 
 // HostKeeper checks whether this host can serve the group's data. On a primary, it also records in the cluster state
@@ -40,6 +44,10 @@ type HostKeeper struct {
 
 	observed atomic.Pointer[hostObservation] // nil while the server does not answer
 	faults   atomic.Pointer[fsm.Conditions]  // the result of the last check
+
+	mu           sync.Mutex // It guards the next fields, and the changes of faults.
+	postmaster   int        // the server of the last check
+	failingSince time.Time  // when the first check of that server failed; zero once a check has succeeded
 
 	// Only Run uses the remaining fields.
 	previous  hostObservation
@@ -116,9 +124,7 @@ func (k *HostKeeper) update(ctx context.Context, seen hostObservation, now time.
 	mayHaveChanged := k.writtenAt.After(k.checkedAt) || len(k.Faults()) > 0 || k.checkErr != nil
 	age := now.Sub(k.checkedAt)
 	if !slices.Equal(needs, k.checked) || age > maxHostCheckAge || mayHaveChanged && age > hostRecheckAfter {
-		var faults fsm.Conditions
-		faults, k.checkErr = k.check(ctx, needs)
-		k.faults.Store(&faults)
+		_, k.checkErr = k.check(ctx, needs, now)
 		k.checked, k.checkedAt = needs, now
 	}
 	record := fsm.HostNeedsObserved{Group: g.ID, Epoch: seen.openIn}
@@ -136,24 +142,48 @@ func (k *HostKeeper) update(ctx context.Context, seen hostObservation, now time.
 	return errors.Join(k.readErr, k.checkErr, err)
 }
 
-// check returns the needs that the host does not meet. A check that fails keeps the faults that were known before.
-func (k *HostKeeper) check(ctx context.Context, needs []fsm.HostNeed) (fsm.Conditions, error) {
+// check updates the result of Faults. A check that fails keeps the faults that were known before. If no check of the
+// running server has succeeded yet, failingSince is the time of the first one.
+func (k *HostKeeper) check(
+	ctx context.Context, needs []fsm.HostNeed, now time.Time,
+) (failingSince time.Time, err error) {
+	postmaster, _ := k.checker.Sessions.Host.Postmaster.Running()
 	faults, err := k.checker.Check(ctx, needs)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if err == nil {
+		k.failingSince = time.Time{}
+	} else if postmaster != k.postmaster {
+		k.failingSince = now
+	}
+	k.postmaster = postmaster
 	for _, known := range k.Faults() {
 		if err != nil && !slices.Contains(faults, known) {
 			faults.Add(known)
 		}
 	}
-	return faults, err
+	k.faults.Store(&faults)
+	return k.failingSince, err
 }
 
-// checkForElection returns the host's worst fault for the newest needs in the cluster state. If the check fails, the
-// previous one counts, because the election needs this member's answer.
-func (k *HostKeeper) checkForElection(ctx context.Context) fsm.Condition {
-	ctx, cancel := context.WithTimeout(ctx, electionCheckTimeout)
-	defer cancel()
+// checkForElection returns the host's worst fault for the newest needs in the cluster state. If the check fails, an
+// earlier one of the same server counts. Without one, the host may have been upgraded, so the result is an error, and
+// the election asks again. The election may need this member's answer, so after firstCheckLimit it is enough to check
+// what the host shows without a server.
+func (k *HostKeeper) checkForElection(ctx context.Context, now time.Time) (fsm.Condition, error) {
 	s := k.state()
 	n := s.Nodes[k.self]
-	n.Report.Conditions, _ = k.check(ctx, s.Groups[n.Group].Host.Needs)
-	return decide.WorstHostFault(s, n)
+	needs := s.Groups[n.Group].Host.Needs
+	checkCtx, cancel := context.WithTimeout(ctx, electionCheckTimeout)
+	defer cancel()
+	failingSince, err := k.check(checkCtx, needs, now)
+	n.Report.Conditions = k.Faults()
+	if !failingSince.IsZero() {
+		if now.Sub(failingSince) < firstCheckLimit {
+			return fsm.Condition{}, fmt.Errorf("its host has not been checked since PostgreSQL started: %w", err)
+		}
+		withoutServer := hostcheck.CheckNewHost(ctx, k.checker.Sessions.Host.Tools(), needs)
+		n.Report.Conditions = slices.Concat(n.Report.Conditions, withoutServer)
+	}
+	return decide.WorstHostFault(s, n), nil
 }

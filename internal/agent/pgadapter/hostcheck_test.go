@@ -51,3 +51,27 @@ func TestPrimaryRecordsItsNeedsOnceAndThenRests(t *testing.T) {
 	p.Stop(syscall.SIGQUIT)
 	require.NoError(t, k.update(p.Ctx(), seen, k.checkedAt.Add(time.Minute)), "an idle server gets no query")
 }
+
+func TestElectionWaitsForTheFirstCheckOfAServer(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE DATABASE shop ALLOW_CONNECTIONS false")
+	shop := pgtest.Value[uint32](p, "SELECT oid FROM pg_database WHERE datname = 'shop'")
+	s := fsm.NewState()
+	s.Groups[0] = fsm.Group{Host: fsm.HostNeeds{Needs: []fsm.HostNeed{
+		{Kind: fsm.NeedLocale, Name: "C.UTF-8", Version: "1.0", Database: shop, Collation: 99999},
+	}}}
+	k := New(Config{Instance: p.Instance, State: func() *fsm.State { return s }}).Host
+	now := time.Now()
+	_, err := k.checkForElection(p.Ctx(), now)
+	require.ErrorContains(t, err, "has not been checked")
+
+	fault, err := k.checkForElection(p.Ctx(), now.Add(firstCheckLimit))
+	require.NoError(t, err)
+	require.True(t, fault.Is(fsm.CollationMismatch), "the C library's version is compared without the server")
+
+	_, err = k.check(p.Ctx(), nil, now)
+	require.NoError(t, err)
+	fault, err = k.checkForElection(p.Ctx(), now)
+	require.NoError(t, err)
+	require.Zero(t, fault, "an earlier check of the same server counts")
+}

@@ -39,7 +39,10 @@ type Replayer struct {
 // an idle startup process does not replay, because the WAL is invalid or the process is suspended. In that case
 // FindWALEnd returns the replay position.
 func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
-	hostFault := r.host.checkForElection(ctx)
+	hostFault, err := r.host.checkForElection(ctx, time.Now())
+	if err != nil {
+		return agent.WALEnd{}, err
+	}
 	var replayed fsm.LSN
 	var replayedSince time.Time
 	for {
