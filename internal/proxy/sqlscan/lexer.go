@@ -33,7 +33,6 @@ type lexer struct {
 	text []byte // without quotes
 	// isInexact means that the text was cut off, or has an escape sequence that the lexer does not decode.
 	isInexact bool
-	previous  byte // the token before the current one: a symbol itself, a quote for a string constant, or else 0
 }
 
 // peek returns the next byte, or 0 at the end. As in the wire protocol, a zero byte ends the SQL.
@@ -96,12 +95,6 @@ func isLetter(c byte) bool {
 
 // readToken replaces the current token by the next one.
 func (l *lexer) readToken() {
-	l.previous = 0
-	if l.kind == symbol && len(l.text) > 0 {
-		l.previous = l.text[0]
-	} else if l.kind == stringConstant {
-		l.previous = '\''
-	}
 	l.kind = symbol
 	l.text = l.text[:0]
 	l.isInexact = false

@@ -15,6 +15,7 @@ const (
 	maxIdentifierLength = 63        // PostgreSQL truncates longer identifiers too.
 	maxStringLength     = 256 << 10 // The rest of a longer string constant is not searched.
 	maxDepth            = 8         // of SQL within strings, and of calls whose arguments are examined
+	maxUpdateHeadLength = 500       // from the keyword UPDATE or ALTER to the end of its string
 	maxNamePositions    = 100       // of bind parameters that one statement passes as names to set_config
 )
 
@@ -25,7 +26,8 @@ type Parameters struct {
 	Guesses map[string]bool
 	// IsIncomplete means that a name is missing. It was computed for SET or set_config, or Add could not record it.
 	IsIncomplete bool
-	// MayHideWarnings means that client_min_messages was set, other than to a level that certainly shows warnings.
+	// MayHideWarnings means that client_min_messages was set, other than to a level that certainly shows warnings, or
+	// that a parameter was set whose name is unknown.
 	MayHideWarnings bool
 }
 
@@ -38,6 +40,7 @@ var (
 	validName          = regexp.MustCompile(`^[a-z_[:^ascii:]][\w$.[:^ascii:]]*$`)
 	plausibleName      = regexp.MustCompile(`^[A-Za-z_][\w$]*(\.[A-Za-z_][\w$]*)+$`)
 	// setWithoutName matches a piece of dynamic SQL that ends, or has a placeholder, before the name of its SET ends.
+	// The second group is the beginning of a custom parameter's name.
 	setWithoutName = regexp.MustCompile(`(?i)^set\s+(session\s+)?"?([\w"]*\.[\w".]*)?(%[\dsI]|[{$]|$)`)
 	// bareSet matches the keyword as a piece of its own, from which dynamic SQL can assemble a statement in many ways.
 	bareSet = regexp.MustCompile(`(?i)^set(\s+session)?$`)
@@ -83,6 +86,7 @@ func (p *Parameters) Scan(sql []byte, readMore func() []byte) (namePositions []i
 	s := scanner{input: sql, readMore: readMore, found: p}
 	s.scanAll()
 	p.IsIncomplete = p.IsIncomplete || s.hasComputedName
+	p.MayHideWarnings = p.MayHideWarnings || s.hasComputedName
 	return s.namePositions
 }
 
@@ -94,8 +98,17 @@ type scanner struct {
 	namePositions   []int // the numbers of the bind parameters that are names for set_config
 	hasComputedName bool  // The text passes a computed name to SET or set_config, other than locally.
 
-	hasExecute, hasBareSet bool
-	hasBegunUpdate         bool // A string of this statement begins an UPDATE or an ALTER, which have their own SET.
+	hasExecute     bool
+	hasPieceOfSet  bool // A string begins a SET without a whole name, so an EXECUTE may run it with any name.
+	hasBegunUpdate bool // A string has begun an UPDATE or an ALTER, and has left their SET to another string.
+	statement      statementPrefix
+}
+
+// statementPrefix describes the tokens since the last semicolon, THEN or EXECUTE.
+type statementPrefix struct {
+	isMessage    bool // The statement is a RAISE.
+	isFormatting bool // It has called format or concat.
+	isAppending  bool // It has had a string or a concatenation.
 }
 
 func (s *scanner) scanAll() {
@@ -103,7 +116,7 @@ func (s *scanner) scanAll() {
 	for s.readToken(); s.kind != endOfInput; {
 		s.scanToken()
 	}
-	s.hasComputedName = s.hasComputedName || s.hasExecute && s.hasBareSet
+	s.hasComputedName = s.hasComputedName || s.hasExecute && s.hasPieceOfSet
 }
 
 // scanToken consumes at least one token.
@@ -111,10 +124,17 @@ func (s *scanner) scanToken() {
 	switch {
 	case s.acceptToken("set"):
 		s.scanSet()
-	case s.acceptToken("execute"):
+	case s.acceptToken("execute", "spi_exec", "spi_exec_query"): // The last two belong to PL/Tcl and PL/Perl.
 		s.hasExecute = true
-	case s.acceptToken(";"):
-		s.hasBegunUpdate = false
+		s.statement = statementPrefix{}
+	case s.acceptToken(";", "then"):
+		s.statement = statementPrefix{}
+	case s.acceptToken("raise"):
+		s.statement.isMessage = true
+	case s.acceptToken("format", "concat", "concat_ws"):
+		s.statement.isFormatting = s.statement.isFormatting || s.isAt("(")
+	case s.acceptToken("|", "+"):
+		s.statement.isAppending = true
 	case s.acceptToken("do", "as"):
 		s.scanBody()
 	case s.acceptCall("set_config"):
@@ -130,41 +150,68 @@ func (s *scanner) scanToken() {
 	}
 }
 
-// scanQuotedText examines a string, which may be data, a name, or a piece of dynamic SQL.
+// scanQuotedText examines a string, which may be data, a name, or a piece of dynamic SQL. A string that begins a SET
+// without a whole name computes that name if it is concatenated or formatted, or if the text has an EXECUTE. The
+// exceptions are the message of a RAISE, and a string that is appended to an UPDATE or an ALTER.
 func (s *scanner) scanQuotedText() {
-	computesName := !s.continuesString() && hasSetWithoutName(s.text)
-	s.hasBareSet = s.hasBareSet || bareSet.Match(s.text) && !s.hasBegunUpdate
-	s.hasBegunUpdate = s.hasBegunUpdate || startsWith(s.text, "update") || startsWith(s.text, "alter")
+	continuesUpdate := s.hasBegunUpdate && s.statement.isAppending
+	lacksName := hasSetWithoutName(s.text, continuesUpdate)
+	isBareSet := bareSet.Match(s.text) && !continuesUpdate
+	s.hasBegunUpdate = s.hasBegunUpdate || !s.statement.isMessage && endsInUpdate(s.text)
+	s.statement.isAppending = true
+	callsSetConfig := false // with a computed name
 	if bytes.Contains(s.text, []byte(".")) || bytes.Contains(s.text, []byte("set_config")) {
 		if s.kind == stringConstant {
 			s.found.Guess(s.text)
 		}
-		computesName = s.scanTextAsSQL() && startsWith(s.text, "select") || computesName
+		callsSetConfig = s.scanTextAsSQL() && startsWith(s.text, "select")
 	}
-	takesName := computesName && formatsWholeName.Match(s.text)
+	takesName := (lacksName || callsSetConfig) && formatsWholeName.Match(s.text)
 	s.readToken()
-	if takesName && s.acceptToken(",") && s.kind == stringConstant && !s.isInexact {
-		s.found.Add(string(s.text))
-		s.readToken()
-		computesName = !s.isAt(",")
+	if s.statement.isMessage || takesName && s.acceptConstantName() {
+		return
 	}
-	s.hasComputedName = s.hasComputedName || computesName
+	isExtended := s.statement.isFormatting || s.isAt("|", "+")
+	s.hasComputedName = s.hasComputedName || callsSetConfig || lacksName && isExtended
+	s.hasPieceOfSet = s.hasPieceOfSet || lacksName || isBareSet
 }
 
-// continuesString reports whether the current string is appended to another, like the SET of a dynamic UPDATE.
-func (s *scanner) continuesString() bool {
-	return s.previous == '|' || s.previous == '+' || s.previous == '\'' ||
-		s.previous == ',' && bytes.HasPrefix(s.text, []byte(" "))
+// acceptConstantName records the next argument of a call as a name, and reports whether it is a string constant.
+func (s *scanner) acceptConstantName() bool {
+	if !s.acceptToken(",") || s.kind != stringConstant || s.isInexact {
+		return false
+	}
+	s.found.Add(string(s.text))
+	s.readToken()
+	return s.isAt(",")
 }
 
-func hasSetWithoutName(text []byte) bool {
+// hasSetWithoutName reports whether a statement in text begins a SET without a whole name. If text continues an UPDATE
+// or an ALTER, its first SET counts only if a custom parameter's prefix follows.
+func hasSetWithoutName(text []byte, continuesUpdate bool) bool {
 	for statement := range bytes.SplitSeq(text, []byte(";")) {
-		if startsWith(statement, "set") && setWithoutName.Match(bytes.TrimLeft(statement, whiteSpace)) &&
-			!setOfUpdate.Match(statement) {
-			return true
+		if startsWith(statement, "set") && !setOfUpdate.Match(statement) {
+			groups := setWithoutName.FindSubmatch(bytes.TrimLeft(statement, whiteSpace))
+			if groups != nil && (!continuesUpdate || len(groups[2]) > 0) {
+				return true
+			}
 		}
+		continuesUpdate = false
 	}
 	return false
+}
+
+// endsInUpdate reports whether the end of text has the keyword UPDATE or ALTER, and no SET after it.
+func endsInUpdate(text []byte) (awaitsSet bool) {
+	isSeparator := func(r rune) bool { return r <= ' ' || r == '(' || r == ';' }
+	for field := range bytes.FieldsFuncSeq(text[max(0, len(text)-maxUpdateHeadLength):], isSeparator) {
+		if bytes.EqualFold(field, []byte("update")) || bytes.EqualFold(field, []byte("alter")) {
+			awaitsSet = true
+		} else if bytes.EqualFold(field, []byte("set")) {
+			awaitsSet = false
+		}
+	}
+	return awaitsSet
 }
 
 const whiteSpace = " \t\r\n"
@@ -239,6 +286,7 @@ func (s *scanner) scanBody() {
 }
 
 func (s *scanner) scanSetConfig() {
+	isCustom := s.kind == stringConstant && bytes.Contains(s.text, []byte("."))
 	arguments := s.scanArguments()
 	switch name, value, isLocal := arguments[0], arguments[1], arguments[2]; {
 	case name == token{stringConstant, messageLevel} && value.kind == stringConstant &&
@@ -246,6 +294,7 @@ func (s *scanner) scanSetConfig() {
 	case name.kind == stringConstant && !strings.Contains(name.text, "%"): // The function format replaces a %.
 		s.found.Add(name.text)
 	case isLocal == token{word, "true"} || isLocal == token{stringConstant, "true"}:
+		s.found.MayHideWarnings = s.found.MayHideWarnings || !isCustom // A local level still applies to the commit.
 	case name.kind == bindParameter && len(s.namePositions) < maxNamePositions:
 		position, _ := strconv.Atoi(name.text) // PostgreSQL rejects a number that is out of range.
 		s.namePositions = append(s.namePositions, max(1, position))

@@ -33,6 +33,13 @@ var scanCases = map[string][]string{
 		inBlock("EXECUTE format('SELECT set_config(%L, %L, %L)', 'search_path', p, 'false')"),
 		inBlock("EXECUTE format('SELECT set_config(%L, %L, true)', n, v)"),
 		"SELECT 'SET', 'SET NULL', 'Set the table.', 'settings', x LIKE 'set %'",
+		"INSERT INTO notes VALUES ('Set up.'), ('Set $5 aside', 'Set {it}', 'SET a.b')",
+		inBlock("RAISE 'no tenant' USING HINT = 'SET app.tenant_id', ERRCODE = '42501'; EXECUTE q"),
+		inBlock("EXECUTE 'UPDATE t ' || format('SET %I = %L', c, v)"),
+		inBlock("q := 'UPDATE ' || t; q := q || ' SET ' || c; q := q || format('SET %I = 1', c); EXECUTE q"),
+		inBlock("EXECUTE 'INSERT INTO t VALUES (1) ON CONFLICT (id) DO UPDATE' || ' SET ' || c"),
+		inBlock("EXECUTE 'WITH u AS (UPDATE ' || t || ' SET ' || c"),
+		inBlock("EXECUTE 'ALTER TABLE ' || t || ' SET ' || o"),
 	},
 	"a.b": {
 		"SELECT 1; set SESSION A.b TO 2", `SET /* x */ "a" . "b" = 1`, `SET"a.b"=1`, "SET LOCAL a.b = 1",
@@ -65,6 +72,13 @@ var scanCases = map[string][]string{
 		inBlock("q := concat_ws(' ', 'set session', n, 'TO', v); EXECUTE q"),
 		inBlock("EXECUTE 'SELECT set_config(' || quote_literal(n) || ', 1, false)'"),
 		"CREATE FUNCTION pg_temp.f(n text) RETURNS text LANGUAGE sql AS 'SELECT set_config(n, n, false)'",
+		inBlock("q := q || 'SET app.' || k || ' = ' || quote_literal(v); EXECUTE q"),
+		inBlock("q := q || 'SET ' || k; EXECUTE q"), inBlock("q := 'SET app.'; EXECUTE q || k"),
+		inBlock("q := 'UPDATE ' || t; q := q || 'SET app.' || k"), inBlock("q := 'UPDATE ' || t || '; SET ' || k"),
+		inBlock("q := 'UPDATE t SET a = 1;'; q := q || 'SET ' || k"), "SELECT run(concat('SET app.', k))",
+		inBlock("EXECUTE 'ALTER TABLE t ADD c int'; EXECUTE format('SET %s = 1', n)"),
+		inBlock("IF TG_OP = 'UPDATE' THEN q := format('SET %s = 1', n); END IF"),
+		inBlock("RAISE NOTICE 'x'; PERFORM run(format('SET %s = 1', n))"), `DO $$spi_exec_query("SET $n = 1")$$`,
 	},
 }
 
@@ -154,6 +168,12 @@ func TestOnlyCertainLevelsShowWarnings(t *testing.T) {
 		"SELECT 1; SET LOCAL client_min_messages TO 'panic'":         true,
 		"SELECT set_config('client_min_messages', $1, true)":         true,
 		inBlock("SET client_min_messages = error"):                   true,
+		"SELECT set_config($1, $2, true)":                            true,
+		"SELECT set_config(k, v, false) FROM settings":               true,
+		inBlock("EXECUTE format('SET %s = %L', n, v)"):               true,
+		"SELECT set_config('app.' || $1, $2, true)":                  false,
+		"SELECT set_config('role', $1, true)":                        false,
+		"SELECT set_config($1, $2, false)":                           false, // The caller passes the name to Add.
 	} {
 		var p Parameters
 		p.Scan([]byte(sql), nil)
