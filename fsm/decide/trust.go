@@ -1,16 +1,28 @@
 package decide
 
 import (
+	"time"
+
 	"matriarch/fsm"
 	"matriarch/internal/util/message"
 )
 
 // CheckTrust returns an error if a member has more WAL than the candidate of 'failover --trust', in the order of an
-// election. The map summaries describes the WAL of every member that has answered.
-func CheckTrust(s *fsm.State, g fsm.Group, candidate fsm.NodeID, summaries map[fsm.NodeID]WALSummary) error {
+// election. The map summaries describes the WAL of every member that has answered. A running member that has not
+// answered may have more WAL, so it causes an error too.
+func CheckTrust(
+	s *fsm.State, g fsm.Group, candidate fsm.NodeID, summaries map[fsm.NodeID]WALSummary,
+	sinceKeepalive map[fsm.NodeID]time.Duration,
+) error {
 	position := func(id fsm.NodeID) Recruit { return Recruit{Lineage: summaries[id].Lineage, LSN: summaries[id].End} }
 	best := candidate
 	for _, n := range s.Members(g.ID) {
+		_, hasSummary := summaries[n.ID]
+		if ago, isSeen := sinceKeepalive[n.ID]; isSeen && ago < AliveWithin && !hasSummary && n.ID != candidate {
+			return message.Errorf("cannot trust %s, because %s is running and has not said how much WAL it has:"+
+				"\nHINT: try again; to give up the commits of %[2]s, use --accept-data-loss instead of --trust",
+				s.Name(candidate), n.Name)
+		}
 		if summaries[n.ID].SystemID == g.SystemID && compareWAL(position(n.ID), position(best)) > 0 {
 			best = n.ID
 		}

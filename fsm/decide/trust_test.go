@@ -2,6 +2,7 @@ package decide
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -29,10 +30,14 @@ func TestCheckTrust(t *testing.T) {
 		"an older timeline":     {answers{"a": at(1, 20), "b": at(2, 10)}, "b has more WAL"},
 		"a silent candidate":    {answers{"b": at(1, 10)}, "could not compare the WAL of a"},
 	} {
-		if err := CheckTrust(s, g, "a", tc.summaries); tc.want == "" {
+		if err := CheckTrust(s, g, "a", tc.summaries, nil); tc.want == "" {
 			require.NoError(t, err, name)
 		} else {
 			require.ErrorContains(t, err, tc.want, name)
 		}
 	}
+	alone, since := answers{"a": at(1, 10)}, map[fsm.NodeID]time.Duration{"a": 0, "b": time.Minute}
+	require.NoError(t, CheckTrust(s, g, "a", alone, since))
+	since["b"] = time.Second
+	require.ErrorContains(t, CheckTrust(s, g, "a", alone, since), "b is running and has not said")
 }
