@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -28,6 +29,8 @@ type Handover struct {
 	RefuseReaders func()
 	// DrainProxy closes the ports of this node's proxy, and waits until its sessions have ended. It may be nil.
 	DrainProxy func(context.Context)
+
+	slotCopySteps atomic.Int64
 }
 
 const (
@@ -117,6 +120,11 @@ func (h *Handover) trySwitchover(ctx context.Context) bool {
 		if holders, _ := h.PG.Server.AwaitLockHolders(ctx, e.Config.Stop.HandoverTimeout/2); len(holders) > 0 {
 			e.Log.Warn("ending sessions that work under an advisory lock", "sessions", describeLockHolders(holders))
 		}
+		for _, n := range e.State().Members(e.Group()) { // The Raft leader may choose any of these standbys.
+			if n.Report.State == fsm.StateStreaming {
+				go countCopySteps(ctx, e.Router, n, &h.slotCopySteps)
+			}
+		}
 		return h.retryWhileAborted(ctx, h.switchOver)
 	})
 	if err != nil {
@@ -135,13 +143,14 @@ func (h *Handover) whileAdvancing(ctx context.Context, work func(context.Context
 
 // Progress changes while the stop of a node advances.
 type Progress struct {
-	Checkpoint pgmanager.CheckpointProgress
-	Replayed   int64 // the bytes that a switchover's lagging candidate has replayed
+	Checkpoint    pgmanager.CheckpointProgress
+	Replayed      int64 // the bytes that a switchover's lagging candidate has replayed
+	SlotCopySteps int64 // grows while a standby fetches WAL or restarts for its copies of logical slots
 }
 
 // ReadProgress returns the progress of the handover, or of the shutdown that follows. It accesses no disk.
 func (h *Handover) ReadProgress() Progress {
-	p := Progress{Checkpoint: h.PG.Checkpointer.ReadProgress()}
+	p := Progress{Checkpoint: h.PG.Checkpointer.ReadProgress(), SlotCopySteps: h.slotCopySteps.Load()}
 	if candidate, isBehind := ops.FindLaggingCandidate(h.Env.State(), h.Env.Group()); isBehind {
 		p.Replayed = candidate.Report.Replayed
 	}

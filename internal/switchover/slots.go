@@ -3,12 +3,16 @@ package switchover
 import (
 	"context"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
+	"matriarch/pgmanager"
+	"matriarch/transport/rpc"
 )
 
 const (
@@ -19,8 +23,10 @@ const (
 	slotPollInterval   = 250 * time.Millisecond
 	// slotDropLimit is how long a switchover waits for the candidate to drop a copy. PostgreSQL can take 30 s.
 	slotDropLimit = 35 * time.Second
-	// stopStallLimit replaces slotCopyStallLimit for a stopping node, which gives up its switchover after 30 s.
+	// stopStallLimit replaces slotCopyStallLimit for a stopping node, which by default tolerates a stall of 30 s.
 	stopStallLimit = 20 * time.Second
+	// copyWatchInterval is how often a standby is asked for the progress of its copies.
+	copyWatchInterval = time.Second
 )
 
 // listLogicalSlots returns the primary's logical slots. It asks the server, because the cluster state lists a new slot
@@ -71,8 +77,11 @@ func (pl Planner) awaitSlotCopies(ctx context.Context, s *fsm.State, g fsm.Group
 		}
 		return nil
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var steps atomic.Int64
+	go countCopySteps(ctx, pl.Env.Router, s.Nodes[to], &steps)
 	var missing []string
-	var fetched int64
 	hasWaited := false
 	began := time.Now()
 	lastProgress, stallLimit := began, slotCopyStallLimit
@@ -93,8 +102,8 @@ func (pl Planner) awaitSlotCopies(ctx context.Context, s *fsm.State, g fsm.Group
 				missing = append(missing, slot.Name)
 			}
 		}
-		if copies.FetchedSegments > fetched {
-			fetched, lastProgress = copies.FetchedSegments, time.Now()
+		if steps.Swap(0) > 0 {
+			lastProgress = time.Now()
 		}
 		hasWaited = hasWaited || len(missing) > 0
 		var unfit error
@@ -111,4 +120,52 @@ func (pl Planner) awaitSlotCopies(ctx context.Context, s *fsm.State, g fsm.Group
 		return err
 	}
 	return refusal{fsm.ReasonSlotsNotCopied.With(s.Name(to), fsm.SlotCopiesMissing.With(message.List(missing)))}
+}
+
+// countCopySteps increments steps whenever a standby has advanced with its copies of logical slots, until ctx ends.
+func countCopySteps(ctx context.Context, sender rpc.Sender, standby fsm.Node, steps *atomic.Int64) {
+	var progress copyProgress
+	for poll.Sleep(ctx, copyWatchInterval) {
+		copies, _ := CopySlots.Send(ctx, sender, standby, fsm.Epoch{}) // The zero epoch requests no copy.
+		if raise(&progress.fetchedSegments, copies.FetchedSegments) {
+			steps.Add(1)
+		}
+		st, err := admin.Status.Send(ctx, sender, standby, rpc.None{})
+		if err == nil && st.Self != nil && progress.observeRestart(st.Self.Report, st.Checkpoint) {
+			steps.Add(1)
+		}
+	}
+}
+
+// copyProgress has the highest values that a standby has reached while it copies logical slots.
+type copyProgress struct {
+	fetchedSegments, written, diskWrites, replayed, position int64
+
+	states       []fsm.NodeState // the states of its restart so far
+	hasRestarted bool
+}
+
+// observeRestart reports whether the restart that loads the copies has advanced. Only the first restart counts, because
+// a standby whose copy fails restarts again and again.
+func (p *copyProgress) observeRestart(r fsm.Report, checkpoint pgmanager.CheckpointProgress) bool {
+	isRestarting := r.State != fsm.StateStreaming || checkpoint.IsAwaited
+	if p.hasRestarted || !isRestarting {
+		p.hasRestarted = slices.ContainsFunc(p.states, func(s fsm.NodeState) bool { return s != fsm.StateStreaming })
+		return false
+	}
+	isNewState := !slices.Contains(p.states, r.State)
+	if isNewState {
+		p.states = append(p.states, r.State)
+	}
+	return slices.Contains([]bool{
+		isNewState, raise(&p.written, checkpoint.Written), raise(&p.diskWrites, int64(checkpoint.DiskWrites)),
+		raise(&p.replayed, r.Replayed), !checkpoint.IsAwaited && raise(&p.position, int64(r.Replay)),
+	}, true)
+}
+
+// raise stores a value if it exceeds the highest one so far, and reports whether it does.
+func raise(highest *int64, value int64) bool {
+	isHigher := value > *highest
+	*highest = max(*highest, value)
+	return isHigher
 }

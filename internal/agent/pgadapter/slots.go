@@ -119,10 +119,13 @@ func (m *SlotManager) addSharedSlots(v *decide.SlotView) (err error) {
 
 // RequestCopies makes this standby copy the missing logical slots without the usual delay. It returns the copies that
 // are usable after the primary of epoch e, and a counter that grows while the standby fetches WAL for the others.
+// The zero epoch only reads that counter.
 func (m *SlotManager) RequestCopies(e fsm.Epoch) (usable []string, progress int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.requestedAt = time.Now()
+	if !e.IsZero() {
+		m.requestedAt = time.Now()
+	}
 	if m.usableEpoch == e {
 		usable = m.usable
 	}
