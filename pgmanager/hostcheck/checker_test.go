@@ -127,6 +127,33 @@ func TestPollEntersOnlyChangedDatabases(t *testing.T) {
 	})
 }
 
+func TestOutputPluginOfANewSlotIsNeeded(t *testing.T) {
+	p := pgtest.Primary(t)
+	reader := &hostcheck.Reader{Sessions: p.Sessions}
+	now := time.Now().Add(time.Hour)
+	_, err := reader.Poll(p.Ctx(), now)
+	require.NoError(t, err)
+	p.SQL("SELECT pg_create_logical_replication_slot('feed', 'test_decoding')")
+	reading, err := reader.Poll(p.Ctx(), now.Add(time.Hour))
+	require.NoError(t, err)
+	require.Contains(t, reading.Needs,
+		fsm.HostNeed{Kind: fsm.NeedLibrary, Name: "test_decoding", Users: "postgres (output plugin of a slot)"})
+}
+
+func TestManyNeedsOfOneKindDisplaceNoOther(t *testing.T) {
+	p := pgtest.Primary(t)
+	execIn(p, "postgres", `DO $$ BEGIN FOR i IN 1..250 LOOP
+			EXECUTE format('CREATE FUNCTION f%s() RETURNS language_handler
+				AS ''plpgsql'', ''plpgsql_call_handler'' LANGUAGE c', i);
+		END LOOP; END $$;
+		UPDATE pg_proc SET probin = proname WHERE probin = 'plpgsql';
+		CREATE TEXT SEARCH DICTIONARY words (TEMPLATE = simple, StopWords = english)`)
+	reading, err := (&hostcheck.Reader{Sessions: p.Sessions}).Poll(p.Ctx(), time.Now())
+	require.ErrorContains(t, err, "only 200 are checked")
+	require.Len(t, reading.Needs, fsm.MaxHostNeeds)
+	require.Contains(t, fmt.Sprint(reading.Needs), "english.stop")
+}
+
 func TestNewHostIsCheckedWithoutServer(t *testing.T) {
 	needs := []fsm.HostNeed{
 		{Kind: fsm.NeedLocale, Name: "xx_XX.UTF-8", Users: "a"},

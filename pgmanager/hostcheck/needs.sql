@@ -32,6 +32,9 @@ SELECT 'library', probin, '', 0, coalesce((
 FROM (SELECT DISTINCT ON (probin) tableoid, oid, proname, probin FROM pg_proc
   WHERE oid >= 16384 AND probin <> '' ORDER BY probin, oid) p
 UNION
+SELECT 'library', plugin::text, '', 0, 'output plugin of a slot' FROM pg_replication_slots
+WHERE database = current_database() AND NOT temporary AND plugin <> 'pgoutput'
+UNION
 -- All databases share this catalog, so only one lists it.
 SELECT 'library', btrim(name, ' "'), '', 0, split_part(setting, '=', 1)
 FROM pg_db_role_setting, unnest(setconfig) setting, string_to_table(substring(setting FROM '=(.*)'), ',') name

@@ -23,10 +23,13 @@ var needsSQL string
 
 // databasesSQL lists the databases with the number of rows that were written in each, including its catalogs. A name is
 // read as bytes, because it can have any encoding. The shared catalogs, which have the OID 0, count for postgres.
+// A logical slot has no row, so a hash of its plugin is added to the number.
 const databasesSQL = `SELECT oid, replace(datname::text, E'\\', E'\\\\')::bytea, (
 		SELECT sum(pg_stat_get_db_tuples_inserted(id) + pg_stat_get_db_tuples_updated(id) +
 			pg_stat_get_db_tuples_deleted(id))::int8
-		FROM unnest(ARRAY[oid, CASE datname WHEN 'postgres' THEN 0::oid END]) id)
+		FROM unnest(ARRAY[oid, CASE datname WHEN 'postgres' THEN 0::oid END]) id) + (
+		SELECT coalesce(sum(DISTINCT hashname(plugin)), 0) FROM pg_replication_slots
+		WHERE database = datname AND NOT temporary)
 	FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY datname`
 
 const (
@@ -87,7 +90,7 @@ func (r *Reader) Poll(ctx context.Context, now time.Time) (Reading, error) {
 		err = errors.Join(err, db.err)
 	}
 	if count := len(reading.Needs); count > fsm.MaxHostNeeds {
-		reading.Needs = reading.Needs[:fsm.MaxHostNeeds]
+		reading.Needs = limitNeeds(reading.Needs)
 		err = errors.Join(err, fmt.Errorf("the databases need %d locales and files, but only %d are checked", count,
 			fsm.MaxHostNeeds))
 	}
@@ -181,6 +184,29 @@ func configureForCatalogs(cfg *pgx.ConnConfig) {
 	cfg.RuntimeParams["enable_seqscan"] = "off"
 	cfg.RuntimeParams["enable_indexscan"] = "on"
 	cfg.DefaultQueryExecMode = pgx.QueryExecModeExec
+}
+
+// limitNeeds returns fsm.MaxHostNeeds of the needs. It omits the last ones of the most numerous kinds, so that no kind
+// displaces another.
+func limitNeeds(needs []fsm.HostNeed) (kept []fsm.HostNeed) {
+	counts, quotas := map[fsm.NeedKind]int{}, map[fsm.NeedKind]int{}
+	for _, need := range needs {
+		counts[need.Kind]++
+	}
+	kinds := slices.Sorted(maps.Keys(counts))
+	slices.SortStableFunc(kinds, func(a, b fsm.NeedKind) int { return cmp.Compare(counts[a], counts[b]) })
+	room := fsm.MaxHostNeeds
+	for i, kind := range kinds {
+		quotas[kind] = min(counts[kind], room/(len(kinds)-i))
+		room -= quotas[kind]
+	}
+	for _, need := range needs {
+		if quotas[need.Kind] > 0 {
+			quotas[need.Kind]--
+			kept = append(kept, need)
+		}
+	}
+	return kept
 }
 
 // mergeNeeds returns each distinct need once, with all its users. Locales come before files.
