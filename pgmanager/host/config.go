@@ -169,8 +169,11 @@ func (u Upstream) Address() string { return net.JoinHostPort(u.Host, fmt.Sprint(
 
 // BindsChannel reports whether logins to another node require SCRAM with channel binding. Without certificates, that
 // is what proves the server's identity, and keeps the password and the session from a host that poses as the server.
+// A node with its own ssl parameters never uses certificates. It is exempt under pgformat.Both, where the other servers
+// accept its password only without TLS.
 func (c Config) BindsChannel(u Upstream) bool {
-	return c.TLS && u.Security == pgformat.Passwords && u.Host != c.Address && u.Host != c.SocketDir
+	usesPassword := u.Security == pgformat.Passwords || u.Security == pgformat.Required && !c.TLS
+	return usesPassword && !c.RunsWithoutTLS() && u.Host != c.Address && u.Host != c.SocketDir
 }
 
 // PrimaryConninfo returns the primary_conninfo for streaming from the given upstream. Unless cascading is intended

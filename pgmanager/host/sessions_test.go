@@ -698,7 +698,14 @@ func TestPasswordLoginsBindTheChannel(t *testing.T) {
 	s := pgtest.NewNode(t)
 	other := host.Upstream{Host: "db2", Port: 5432, Security: pgformat.Passwords}
 	s.Host.TLS = false
-	require.NotContains(t, s.Host.PrimaryConninfo(other), "channel_binding", "with the operator's ssl parameters")
+	require.NotContains(t, s.Host.PrimaryConninfo(other), "channel_binding", "without TLS")
+	own := s.Host.Config
+	own.Parameters = map[string]string{"ssl": "on"}
+	for security, want := range map[pgformat.Security]bool{
+		pgformat.Passwords: true, pgformat.Both: false, pgformat.Required: true,
+	} {
+		require.Equal(t, want, own.BindsChannel(host.Upstream{Host: "db2", Security: security}), security)
+	}
 	s.Host.TLS = true
 	require.Regexp(t, "channel_binding='?require", s.Host.PrimaryConninfo(other))
 	cfg, err := host.ConnConfig(s.Sessions, other)
