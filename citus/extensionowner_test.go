@@ -11,7 +11,7 @@ import (
 )
 
 // TestSuperuserOwnsExtensionUnlessExposed checks that the superuser's migration works in one transaction, and that
-// Matriarch's role owns the extension while an ordinary role could plant a function for the owner's connections.
+// Matriarch's role owns the extension while an ordinary role owns the database or a function.
 func TestSuperuserOwnsExtensionUnlessExposed(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
@@ -38,10 +38,8 @@ func TestSuperuserOwnsExtensionUnlessExposed(t *testing.T) {
 		on           *citustest.Server
 		change, undo string
 	}{
-		{c, "GRANT CREATE ON SCHEMA public TO PUBLIC", "REVOKE CREATE ON SCHEMA public FROM PUBLIC"},
-		{c, "GRANT CREATE ON" + database + " TO low", "REVOKE CREATE ON" + database + " FROM low"},
 		{c, "ALTER" + database + " OWNER TO low", "ALTER" + database + " OWNER TO CURRENT_USER"},
-		{worker, "CREATE SCHEMA AUTHORIZATION low", "DROP SCHEMA low"},
+		{worker, "CREATE FUNCTION f() RETURNS int RETURN 1; ALTER FUNCTION f OWNER TO low", "DROP FUNCTION f"},
 		{c, "CREATE FUNCTION f() RETURNS int RETURN 1; ALTER FUNCTION f OWNER TO low", "DROP FUNCTION f"},
 	} {
 		tc.on.Exec(citustest.AppDB, local+tc.change)
@@ -49,8 +47,8 @@ func TestSuperuserOwnsExtensionUnlessExposed(t *testing.T) {
 		tc.on.Exec(citustest.AppDB, local+tc.undo)
 		expectOwner(citustest.Superuser, tc.undo)
 	}
-	c.Exec(citustest.AppDB, local+"GRANT USAGE ON SCHEMA public TO low")
-	expectOwner(citustest.Superuser, "USAGE")
+	c.Exec(citustest.AppDB, local+"GRANT ALL ON SCHEMA public TO low; GRANT CREATE ON"+database+" TO low")
+	expectOwner(citustest.Superuser, "CREATE")
 	if !c.Real { // The stand-in copies no schemas.
 		return
 	}

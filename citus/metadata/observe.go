@@ -70,15 +70,10 @@ const observeServer = `SELECT pg_is_in_recovery(),
 			rank() OVER (PARTITION BY database, substring(gid FROM '^citus_[0-9]+') ORDER BY prepared), prepared
 		LIMIT 20) x), '[]'), ` + databaseSQL
 
-// isExposedSQL is an expression whose value is plan.Ownership.IsExposed. The role pg_database_owner stands for the
-// database's owner, and the grantee 0 for PUBLIC. Other sessions never look for a function in a temporary schema.
-const isExposedSQL = `EXISTS (SELECT FROM (
-		SELECT unnest(datdba || ARRAY(SELECT grantee FROM aclexplode(datacl) WHERE privilege_type = 'CREATE'))
-			FROM pg_database WHERE datname = current_database()
-		UNION ALL
-		SELECT unnest(nspowner || ARRAY(SELECT grantee FROM aclexplode(nspacl) WHERE privilege_type = 'CREATE'))
-			FROM (SELECT DISTINCT nspowner, nspacl FROM pg_namespace) schemas
-	) creators (id) WHERE id <> 'pg_database_owner'::regrole AND id NOT IN (SELECT oid FROM pg_authid WHERE rolsuper))
+// isExposedSQL is an expression whose value is plan.Ownership.IsExposed. Other sessions never look for a function in a
+// temporary schema.
+const isExposedSQL = `EXISTS (SELECT FROM pg_database
+		WHERE datname = current_database() AND datdba NOT IN (SELECT oid FROM pg_authid WHERE rolsuper))
 	OR EXISTS (SELECT FROM pg_shdepend
 		WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
 			AND classid = 'pg_proc'::regclass AND deptype = 'o'

@@ -13,7 +13,7 @@ type Ownership struct {
 	Initial string `json:"initial"` // the superuser that initdb has created
 	// Superusers lists the operator's superusers that can log in, and for which Citus has credentials.
 	Superusers []string `json:"superusers"`
-	// IsExposed is true if an ordinary role controls the database, can create objects in it, or owns a function.
+	// IsExposed is true if an ordinary role owns the database or a function in it.
 	IsExposed bool `json:"is_exposed"`
 }
 
@@ -21,8 +21,9 @@ type Ownership struct {
 //
 // Citus does parts of its work over connections of that owner, and those see the uncommitted objects of a migration
 // only if the owner runs it. So the operator's superuser owns the coordinator's extension, as it would without
-// Matriarch. But those connections use the database's search_path. Where an ordinary role could place a function on
-// it, the owner is Matriarch's role, whose search_path is fixed.
+// Matriarch. But those connections use the database's search_path. Where an ordinary role can change that path, or has
+// a function that may be on it, the owner is Matriarch's role, whose search_path is fixed. The right CREATE alone does
+// not count, because Citus lets such a role become a superuser whoever owns the extension.
 func chooseOwner(g fsm.GroupID, actual map[fsm.GroupID]Actual) string {
 	if g != 0 {
 		return ""
