@@ -39,6 +39,9 @@ type Replayer struct {
 // an idle startup process does not replay, because the WAL is invalid or the process is suspended. In that case
 // FindWALEnd returns the replay position.
 func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
+	if _, err := r.observeReachable(ctx); err != nil { // A long start must not use up firstCheckLimit.
+		return agent.WALEnd{}, err
+	}
 	hostFault, err := r.host.checkForElection(ctx, time.Now())
 	if err != nil {
 		return agent.WALEnd{}, err
