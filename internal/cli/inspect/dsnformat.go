@@ -33,14 +33,17 @@ func formatURI(conninfo pgformat.Conninfo) string {
 			options.Set("port", conninfo["port"])
 		}
 	}
-	query := strings.ReplaceAll(options.Encode(), "%2C", ",")
-	return "postgresql://" + addresses + "/" + escapeDatabase(conninfo["dbname"]) + "?" + query
+	query := strings.ReplaceAll(formatQuery(options), "%2C", ",")
+	return "postgresql://" + addresses + "/" + escapeDatabase(conninfo["dbname"]) + query
 }
 
 // formatJDBC translates conninfo into a URL for PostgreSQL's JDBC driver.
 func formatJDBC(conninfo pgformat.Conninfo) string {
 	serverTypes := map[string]string{"read-write": "primary", "prefer-standby": "preferSecondary", "any": "any"}
-	options := url.Values{"sslmode": {conninfo["sslmode"]}}
+	options := url.Values{}
+	if mode := conninfo["sslmode"]; mode != "" {
+		options.Set("sslmode", mode)
+	}
 	if attrs := conninfo["target_session_attrs"]; attrs != "" {
 		options.Set("targetServerType", serverTypes[attrs])
 		options.Set("connectTimeout", "2") // Unlike libpq's, this limits only the TCP handshake.
@@ -50,7 +53,15 @@ func formatJDBC(conninfo pgformat.Conninfo) string {
 		options.Set("loadBalanceHosts", "true")
 	}
 	database := escapeDatabase(conninfo["dbname"])
-	return "jdbc:postgresql://" + joinAddresses(conninfo) + "/" + database + "?" + options.Encode()
+	return "jdbc:postgresql://" + joinAddresses(conninfo) + "/" + database + formatQuery(options)
+}
+
+// formatQuery returns the options with a leading question mark, or nothing if there are none.
+func formatQuery(options url.Values) string {
+	if len(options) == 0 {
+		return ""
+	}
+	return "?" + options.Encode()
 }
 
 // joinAddresses returns the servers of conninfo in the form host:port,host:port.

@@ -37,7 +37,8 @@ func connectionFlags() []cli.Flag {
 func dsnCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "dsn", Usage: "print the connection string of the primary", ArgsUsage: "[DATABASE]",
-		Description: "With --gateway, the string is for any driver on a host that runs 'matriarch gateway'. " +
+		Description: "With --gateway, the string is for any driver on a host that runs 'matriarch gateway', " +
+			"and a hint gives that command's arguments. " +
 			"Otherwise it is for libpq, and lists the primary and its standbys, so it stays valid after a failover. " +
 			"It names their proxies, if they have any. --node and --direct name PostgreSQL itself. " +
 			"For bulk loads, append tcp_user_timeout=0.\n" +
@@ -82,7 +83,9 @@ func printDSN(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
-	conninfo["sslmode"] = chooseSSLMode(st.State.Cluster.Settings)
+	if mode := os.Getenv("PGSSLMODE"); mode != "" { // The string would override this variable, which may be stricter.
+		conninfo["sslmode"] = mode
+	}
 	if !isURL {
 		return f.Print(conninfo, func(w tty.Stream) { fmt.Fprintln(w, conninfo) })
 	}
@@ -107,28 +110,8 @@ func buildMultiHostConninfo(c *cli.Context, f *cmdutil.Factory, st view.Status) 
 	// The kernel sends no keepalives while data is unacknowledged, so a query sent to a lost host needs this timeout.
 	// "matriarch psql" omits it, because it also ends a COPY whose server does not read for that long.
 	conninfo["tcp_user_timeout"] = "5000"
+	conninfo["sslmode"] = chooseSSLMode(st.State.Cluster.Settings)
 	return conninfo, nil
-}
-
-// buildGatewayConninfo returns the connection string of a gateway that offers the proxies' port under the same number.
-// It has only options that every driver knows.
-func buildGatewayConninfo(c *cli.Context, _ *cmdutil.Factory, st view.Status) (pgformat.Conninfo, error) {
-	if slices.ContainsFunc([]string{"group", "node", "site", "any-group", "direct"}, c.IsSet) {
-		return nil, cmdutil.Usagef("cannot use --gateway with --group, --node, --site, --any-group or --direct")
-	}
-	for _, n := range st.State.Servers() {
-		if _, port, err := net.SplitHostPort(findProxyAddress(c, n)); err == nil && !st.State.IsPassive(n) {
-			return pgformat.Conninfo{
-				"host": "localhost", "port": port, "dbname": chooseDatabase(st.State, c.Args().First()),
-			}, nil
-		}
-	}
-	key := "primary"
-	if c.Bool("standby") {
-		key = "standby"
-	}
-	return nil, message.Errorf("no node has a %s port that a gateway can use:"+
-		"\nHINT: set proxy.%[1]s.listen on the nodes", key)
 }
 
 // findProxyAddress returns the address of the node's port for the primary, or with --standby for the standbys.
@@ -143,14 +126,12 @@ func chooseDatabase(s *fsm.State, requested string) string {
 	return cmp.Or(requested, cmp.Or(s.Cluster.Settings.Databases...), "postgres")
 }
 
-// chooseSSLMode requires TLS if the servers are known to offer it. The mode in a connection string overrides PGSSLMODE,
-// which may be stricter, so that variable comes first.
+// chooseSSLMode requires TLS if the servers are known to offer it.
 func chooseSSLMode(s fsm.Settings) string {
-	mode := "require"
 	if s.PostgresTLS == fsm.LinksOff { // An adopted server may have no certificate.
-		mode = "prefer"
+		return "prefer"
 	}
-	return cmp.Or(os.Getenv("PGSSLMODE"), mode)
+	return "require"
 }
 
 // buildConninfo returns a libpq connection string that lists a group's servers, the primary first. It omits a former

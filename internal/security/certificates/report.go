@@ -28,6 +28,11 @@ func (r Report) UsesSigningCA() bool {
 	return !slices.ContainsFunc(r.Certs, isFromOtherCA)
 }
 
+// HasServerCertificate reports whether Matriarch manages the certificate of the node's PostgreSQL.
+func (r Report) HasServerCertificate() bool {
+	return slices.ContainsFunc(r.Certs, func(c InstalledCertificate) bool { return c.Use == useServer })
+}
+
 // InstalledCertificate describes one certificate that a node uses, with its purpose and the time of its next renewal.
 type InstalledCertificate struct {
 	Use string    `json:"use"` // node, server, superuser, replication
