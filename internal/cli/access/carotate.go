@@ -157,6 +157,8 @@ func rotateCA(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, rotation *
 	if err != nil {
 		return err
 	}
+	r.Notify("A running gateway follows the rotation. Before the next start of each gateway that has --ca, " +
+		"copy pg/tls/ca.crt from a node again, or change its fingerprint to: --ca " + fingerprint)
 	return f.Done("the CA was replaced; the new fingerprint is %s", fingerprint)
 }
 

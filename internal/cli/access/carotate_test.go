@@ -325,6 +325,7 @@ func TestUnfinishedCARotationIsReplaced(t *testing.T) {
 			plant(k, second)
 			got := k.run(0, "ca", "rotate", "--yes")
 			clitest.WantPhrases(t, got.Err, "An unfinished rotation to the CA "+k.planted.CA)
+			clitest.WantPhrases(t, got.Err, "--ca "+k.report(viewtest.Coord1).Signing)
 			k.wantFreshCA(second.CA)
 			trusted, err := k.dirs[viewtest.Coord1].TrustedCAs()
 			require.NoError(t, err, "the second CA is still trusted")
