@@ -55,9 +55,12 @@ func (c *movableConn) followPrimary(s *assignment) {
 
 // detach returns when the session has ended or is detached, or when it is clear that it cannot be handed off.
 func (c *movableConn) detach(ctx context.Context) {
-	began := time.Now()
+	if !c.isFromGateway || c.session.Detach(ctx, c.l.handoffs) {
+		return
+	}
+	firstFailure := time.Now()
 	_ = poll.Until(ctx, obstacleInterval, func() (bool, error) {
-		return !c.isFromGateway || c.session.Detach(ctx, c.l.handoffs) || time.Since(began) > obstacleWait, nil
+		return c.session.Detach(ctx, c.l.handoffs) || time.Since(firstFailure) > obstacleWait, nil
 	})
 }
 

@@ -25,6 +25,7 @@ type movableConn struct {
 	certificates  *Certificates // as they were when the client connected
 	isFromGateway bool          // The client is behind a verifying gateway, so its session can be handed off.
 	resumption    *resumption   // nil unless another proxy has handed the session off
+	began         time.Time
 	usesTLS       bool
 	tlsVersion    uint16
 	startup       startupParameters
@@ -81,6 +82,8 @@ func (c *movableConn) run() (err error) {
 		return c.refuse(RefusedNoServer, stateCannotConnectNow, "the proxy's node is stopping", "")
 	}
 	c.session = session.New(c.stream, c.startup.user, c.startup.database)
+	c.session.QueryUnconfirmedAt = &c.l.queryUnconfirmedAt
+	c.began = time.Now()
 	defer c.l.holds.unregister(c)
 	var server *login.Server
 	c.assigned, err = c.attach(func(s *assignment, waitDeadline time.Time) (err error) {
@@ -137,7 +140,7 @@ func (c *movableConn) relay(server *login.Server, canMove bool) error {
 		defer c.leaveAfter(c.l.stopping, "The proxy's node is stopping. Connect again.")()
 		defer c.leaveAfter(c.assigned.unwanted, "Another server takes this port's sessions now. Connect again.")()
 	}
-	if canMove && time.Since(c.assigned.listedAt) < followWindow {
+	if canMove && c.began.Sub(c.assigned.listedAt) < followWindow {
 		c.followPrimary(c.assigned)
 	}
 	err := c.session.Run(c.ctx, first, c)

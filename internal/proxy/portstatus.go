@@ -18,8 +18,8 @@ const (
 	// statusInterval is the longest time between two statuses. It is shorter than the interval in which a gateway
 	// expects one. All connections of a port get theirs at the same instant, so they share one wakeup.
 	statusInterval = 200 * time.Millisecond
-	// These constants limit the connections that get the status. A gateway that is displaced connects again.
-	maxWatchers, maxWatchersPerClient = 2000, 128
+	// maxWatchers limits the connections that get the status. A gateway that is displaced connects again.
+	maxWatchers = 2000
 )
 
 // PortStatus is what a port of the proxy reports to a gateway, which needs no login for that (decision 131). Gateways
@@ -68,7 +68,7 @@ func (v *clientConn) reportStatus(isVerified bool) error {
 	defer l.count.open.Add(1)
 	l.clients.remove(address)
 	defer l.clients.add(address)
-	l.watchers.Add(limit.ClientKey(v.clientAddr.String()), v.client, maxWatchersPerClient, maxWatchers)
+	l.watchers.Add(limit.ClientKey(v.clientAddr.String()), v.client, maxWatchers, maxWatchers)
 	defer l.watchers.Remove(v.client)
 	var out io.Writer = newRawConn(v.client)
 	if encrypted, ok := v.stream.(*tls.Conn); ok {

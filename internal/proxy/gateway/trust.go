@@ -75,7 +75,7 @@ func hasFingerprint(c *x509.Certificate, fingerprints []string) bool {
 		slices.Contains(fingerprints, pki.FingerprintDER(c.Raw))
 }
 
-// follow trusts the CAs that half of the answering nodes trust. One node thus keeps no former CA in use.
+// follow trusts the CAs that half of the answering nodes trust. One node thus cannot override two others.
 func (t *trust) follow(nodes []*node) {
 	answering, votes := 0, map[string]int{}
 	for _, n := range nodes {

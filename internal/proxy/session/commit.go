@@ -26,7 +26,7 @@ const (
 	defaultsTimeout = time.Second
 	// maxQueryDelay exceeds the time after which a proxy gives up a primary that is cut off, by default about 6 s.
 	maxQueryDelay = 7 * time.Second
-	// queryCheckPause is how long a session's queries are not withheld after one has waited in vain.
+	// queryCheckPause is how long a port's queries are not withheld after one has waited in vain.
 	queryCheckPause = time.Minute
 
 	// abandonedWaitText begins PostgreSQL's warning. Citus relays it with nothing else that tells it from a RAISE.
@@ -52,8 +52,6 @@ type commitWatch struct {
 	hasAbandonedWait bool // PostgreSQL has warned that it no longer waits for a standby.
 	hasFailedPhase   bool // Citus has warned that a node has not committed.
 	hasWorkerGivenUp bool // Citus has relayed a worker's warning that it no longer waits for a standby.
-
-	queryUnconfirmedAt time.Time // when a query last waited in vain; it outlasts a ReadyForQuery
 }
 
 // observe records a response, and reports whether a client could take it as the confirmation of a commit.
@@ -103,7 +101,7 @@ func (s *Session) checkSuccess(ctx context.Context, m wire.Message) error {
 		}
 	}
 	if m.Type() == 'Z' {
-		s.commits = commitWatch{isInBlock: m[len(m)-1] != 'I', queryUnconfirmedAt: s.commits.queryUnconfirmedAt}
+		s.commits = commitWatch{isInBlock: m[len(m)-1] != 'I'}
 	}
 	return nil
 }
@@ -154,7 +152,7 @@ func (s *Session) resolveDoubt(ctx context.Context) (detail string) {
 // withholdQuery waits for the standbys after a query that may have written, and reports whether the client may have
 // the result. Most queries only read, and must work without standbys, so that is also the case after maxQueryDelay.
 func (s *Session) withholdQuery(ctx context.Context, pid uint32) (mayPass bool) {
-	if time.Since(s.commits.queryUnconfirmedAt) < queryCheckPause {
+	if last := s.QueryUnconfirmedAt.Load(); last != nil && time.Since(*last) < queryCheckPause {
 		return true
 	}
 	limited, cancel := context.WithTimeout(ctx, maxQueryDelay)
@@ -162,7 +160,9 @@ func (s *Session) withholdQuery(ctx context.Context, pid uint32) (mayPass bool) 
 	if s.awaitConfirmation(limited, AskReplicated, pid) != NoAnswer {
 		return true
 	}
-	s.commits.queryUnconfirmedAt = time.Now()
+	if ctx.Err() == nil && s.server.Lifetime.Err() == nil { // The client has cancelled, or the time is up.
+		s.QueryUnconfirmedAt.Store(new(time.Now()))
+	}
 	return errors.Is(limited.Err(), context.DeadlineExceeded)
 }
 

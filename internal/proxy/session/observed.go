@@ -20,7 +20,8 @@ type observedState struct {
 
 // needsBody reports whether record must see a message of this type.
 func (r *observedState) needsBody(messageType byte) bool {
-	return messageType == 'Q' || messageType == 'P' || messageType == 'B' && len(r.NamePositions) > 0
+	return messageType == 'Q' || messageType == 'P' ||
+		messageType == 'B' && (len(r.NamePositions) > 0 || r.Parameters.BindsLocalName)
 }
 
 func cutString(b []byte) (text, rest []byte) {
@@ -46,6 +47,9 @@ func (r *observedState) record(m wire.Message, readMore func() []byte) (replaces
 		}
 		r.setNamePositions(string(first), r.Parameters.Scan(rest, readMore))
 	case 'B':
+		if r.Parameters.BindsLocalName && bytes.Contains(bytes.ToLower(rest), []byte("client_min_messages")) {
+			r.Parameters.MayHideWarnings = true
+		}
 		statement, _ := cutString(rest)
 		if numbers := r.NamePositions[string(statement)]; numbers != nil {
 			r.recordBind(m, numbers)

@@ -29,6 +29,9 @@ type Parameters struct {
 	// MayHideWarnings means that client_min_messages was set, other than to a level that certainly shows warnings, or
 	// that a parameter was set whose name is unknown.
 	MayHideWarnings bool
+	// BindsLocalName means that a bind parameter names a parameter that is set for one transaction. That may be
+	// client_min_messages, whose local value still applies to the commit.
+	BindsLocalName bool
 }
 
 const messageLevel = "client_min_messages"
@@ -294,7 +297,9 @@ func (s *scanner) scanSetConfig() {
 	case name.kind == stringConstant && !strings.Contains(name.text, "%"): // The function format replaces a %.
 		s.found.Add(name.text)
 	case isLocal == token{word, "true"} || isLocal == token{stringConstant, "true"}:
-		s.found.MayHideWarnings = s.found.MayHideWarnings || !isCustom // A local level still applies to the commit.
+		isBound := name.kind == bindParameter && s.depth == 0
+		s.found.BindsLocalName = s.found.BindsLocalName || isBound
+		s.found.MayHideWarnings = s.found.MayHideWarnings || !isCustom && !isBound
 	case name.kind == bindParameter && len(s.namePositions) < maxNamePositions:
 		position, _ := strconv.Atoi(name.text) // PostgreSQL rejects a number that is out of range.
 		s.namePositions = append(s.namePositions, max(1, position))

@@ -168,7 +168,7 @@ func TestOnlyCertainLevelsShowWarnings(t *testing.T) {
 		"SELECT 1; SET LOCAL client_min_messages TO 'panic'":         true,
 		"SELECT set_config('client_min_messages', $1, true)":         true,
 		inBlock("SET client_min_messages = error"):                   true,
-		"SELECT set_config($1, $2, true)":                            true,
+		"SELECT set_config($1, $2, true)":                            false, // The caller looks at the Bind.
 		"SELECT set_config(k, v, false) FROM settings":               true,
 		inBlock("EXECUTE format('SET %s = %L', n, v)"):               true,
 		"SELECT set_config('app.' || $1, $2, true)":                  false,
