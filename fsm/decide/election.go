@@ -224,6 +224,14 @@ func (f GroupFacts) lastPrimaryIsRestarting() bool {
 	return g.StoppedCleanly && f.RecruitingFor < RestartGrace && (f.lastPrimaryCanReturn() || f.awaitsBootingHolder())
 }
 
+// lastPrimaryIsNotReady reports whether the last primary has not answered in the election, or has an obstacle to its
+// promotion that may still pass, such as a new address.
+func (f GroupFacts) lastPrimaryIsNotReady() bool {
+	r := f.recruitOf(f.Group.LastHolder)
+	return !f.isRecruited(f.Group.LastHolder) ||
+		r != nil && r.PromotionObstacle.Code != "" && f.RecruitingFor < RestartGrace
+}
+
 // isFailoverOff reports whether only the last primary may be elected, because automatic_failover is off.
 func (f GroupFacts) isFailoverOff() bool { return f.Group.AutoFailoverOff && f.Group.Op == nil }
 

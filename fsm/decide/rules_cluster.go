@@ -243,7 +243,7 @@ var electionRules = []ClusterRule{
 	{
 		ID: "C327", Name: "waiting for the primary to restart after a clean shutdown",
 		Why:  "only the last primary has the contents of the unlogged tables",
-		When: func(f GroupFacts) bool { return f.lastPrimaryIsRestarting() && !f.isRecruited(f.Group.LastHolder) },
+		When: func(f GroupFacts) bool { return f.lastPrimaryIsRestarting() && f.lastPrimaryIsNotReady() },
 		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return RecruitAll{}, becausef("%s was shut down cleanly: waiting up to %s for it to start again%s",
 				f.lastHolderName(), fsm.FormatDuration(RestartGrace), f.listRefusals())

@@ -897,6 +897,16 @@ var clusterExamples = []struct {
 		election(shutDownAt(199), recruits(rec("b", 200), rec("a", 200), rec("c", 200))), "GrantLease{To:a",
 	},
 	{
+		"shut down cleanly, and is back at a new address", "C327",
+		election(shutDownAt(199), recruits(rec("b", 200), atNewAddress(rec("a", 200)), rec("c", 200))), "RecruitAll",
+	},
+	{
+		"shut down cleanly, and cannot be promoted for long", "C400",
+		election(shutDownAt(199), recruits(rec("b", 200), atNewAddress(rec("a", 200)), rec("c", 200)),
+			recruitingFor(RestartGrace)),
+		"GrantLease{To:b",
+	},
+	{
 		"shut down cleanly, and its node is gone", "C400",
 		election(shutDownAt(199), equalStandbys, silent(time.Minute)), "GrantLease{To:b",
 	},
@@ -1175,4 +1185,9 @@ func TestElectionAfterFalseStandbyNeedsLastPrimary(t *testing.T) {
 	hadFalseStandby(&g)
 	require.False(t, hasQuorum("b"))
 	require.True(t, hasQuorum("a"))
+}
+
+func atNewAddress(r Recruit) Recruit {
+	r.PromotionObstacle = fsm.CannotPromote.With("its advertised address is not recorded yet", false, false)
+	return r
 }

@@ -1,7 +1,6 @@
 package pgadapter
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -118,7 +117,9 @@ func (v *commitVerifier) admitTest(now time.Time, xmax int64, isReplicated bool)
 	if isReplicated {
 		v.verifiedXmax = xmax
 	}
-	v.testedXmax = cmp.Or(v.testedXmax, xmax)
+	if v.testedXmax == 0 || v.testedXmax > xmax+pgmanager.TransactionsPerCommitTest { // A restore lowers xmax.
+		v.testedXmax = xmax
+	}
 	isUntested := xmax > v.testedXmax || v.isRetestNeeded.Load()
 	if !isUntested {
 		v.untestedSince = time.Time{}

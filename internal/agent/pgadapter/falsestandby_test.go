@@ -73,6 +73,11 @@ func TestEveryForeignTransactionLeadsToOneTest(t *testing.T) {
 	point = now
 	require.Equal(t, 1, countTests(time.Minute), "a client has committed beside a restore point")
 
+	xmax = 5
+	require.Zero(t, countTests(time.Minute), "a backup was restored")
+	xmax++
+	require.Equal(t, 1, countTests(time.Minute), "a client has committed after the restore")
+
 	v.isRetestNeeded.Store(true)
 	require.Equal(t, 1, countTests(time.Minute), "the last test had no result")
 }
