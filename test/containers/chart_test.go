@@ -63,6 +63,7 @@ func TestChartURIs(t *testing.T) {
 		"existingSecret=s,database=my shop,coordinator.replicas=2")
 	const domain = ".shop-nodes.default.svc.cluster.local"
 	for key, want := range map[string]string{
+		"sidecar-uri": "postgresql://app@localhost:6432/my%20shop",
 		"gateway-uri": "postgresql://app@localhost:6432/my%20shop?sslmode=require",
 		"uri": "postgresql://app@shop-primary.default,shop-coord-0" + domain + ",shop-coord-1" + domain +
 			"/my%20shop?port=6432&sslmode=require&connect_timeout=4" +

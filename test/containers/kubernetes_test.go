@@ -31,7 +31,7 @@ metadata: {name: backup}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 `
 
-// sidecarPod is an application with the sidecar of docs/guide/kubernetes.md. It verifies the server, and exits.
+// sidecarPod is an application with the sidecar of docs/guide/kubernetes.md. It runs one query, and exits.
 const sidecarPod = `
 apiVersion: v1
 kind: Pod
@@ -41,7 +41,8 @@ spec:
   initContainers:
     - name: gateway
       image: ` + image + `
-      args: [gateway, --port, "6432", shop-proxies]
+      args: [gateway, --ca, /ca/ca.crt, --port, "6432", shop-proxies]
+      volumeMounts: [{name: ca, mountPath: /ca}]
       restartPolicy: Always
       securityContext: &restricted
         runAsNonRoot: true
@@ -52,12 +53,11 @@ spec:
   containers:
     - name: app
       image: ` + image + `
-      command: [psql, -c, SELECT count(*) FROM numbers, "$(DATABASE_URL)&sslmode=verify-full&sslrootcert=/ca/ca.crt"]
+      command: [psql, -c, SELECT count(*) FROM numbers, "$(DATABASE_URL)"]
       env:
-        - {name: DATABASE_URL, valueFrom: {secretKeyRef: {name: shop-connection, key: gateway-uri}}}
+        - {name: DATABASE_URL, valueFrom: {secretKeyRef: {name: shop-connection, key: sidecar-uri}}}
         - {name: PGPASSWORD, valueFrom: {secretKeyRef: {name: shop-secrets, key: app-password}}}
       securityContext: *restricted
-      volumeMounts: [{name: ca, mountPath: /ca}]
   volumes: [{name: ca, configMap: {name: shop-ca}}]
 `
 

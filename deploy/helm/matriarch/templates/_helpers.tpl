@@ -61,8 +61,8 @@ localhost
 {{- end }}
 
 {{/* The URI for a pod with the gateway. The URIs have no password, so that they cannot disagree with app-password. */}}
-{{- define "matriarch.gatewayURI" -}}
-postgresql://{{ .Values.appUser }}@localhost:6432{{ include "matriarch.databasePath" . }}?sslmode=require
+{{- define "matriarch.sidecarURI" -}}
+postgresql://{{ .Values.appUser }}@localhost:6432{{ include "matriarch.databasePath" . }}
 {{- end }}
 
 {{/*

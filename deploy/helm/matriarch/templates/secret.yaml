@@ -25,4 +25,6 @@ metadata:
   labels: {{- include "matriarch.labels" . | nindent 4 }}
 data:
   uri: {{ include "matriarch.uri" . | b64enc | quote }}
-  gateway-uri: {{ include "matriarch.gatewayURI" . | b64enc | quote }}
+  sidecar-uri: {{ include "matriarch.sidecarURI" . | b64enc | quote }}
+  {{- /* This key is for a gateway without --ca, whose clients must ask for TLS themselves. */}}
+  gateway-uri: {{ printf "%s?sslmode=require" (include "matriarch.sidecarURI" .) | b64enc | quote }}
