@@ -88,6 +88,9 @@ func TestProxyMovesSessions(t *testing.T) {
 			t.Errorf("%s --dry-run does not name the listening session: %+v", command, r)
 		}
 	}
+	for _, command := range []string{"switchover", "restart"} { // Without an answer, the question changes nothing.
+		wantRefusal(t, entry.CLI(command), fmt.Sprintf("Would end: process %d ", listener.PgConn().PID()))
+	}
 	wantSQLState(t, listener, "SELECT 1", "")
 	r := runCommand(c, entry, "switchover", "--yes")
 	if strings.Count(r.Out, "Ended: ") != 1 || !strings.Contains(r.Out, "it uses LISTEN") {
@@ -103,6 +106,7 @@ func TestProxyMovesSessions(t *testing.T) {
 	restartCoordinator(c)
 	all.waitWrites(c)
 	all.stopAndCheck(c)
+	c.Run("advisory locks", func(t *testing.T) { checkAdvisoryLockHolders(t, c) })
 	c.Run("roles that need a certificate", func(t *testing.T) { checkCertificateRolesRefused(t, c) })
 	c.Run("tracing a client", func(t *testing.T) { checkClientIsTraced(t, c) })
 	c.Run("privileges of the process", func(t *testing.T) { checkProxyPrivileges(t, entry) })
@@ -189,6 +193,28 @@ func checkFrozenProxyIsReplaced(t *testing.T, c *cluster.Cluster) {
 		c.WaitHealthy()
 	}
 	openShopSession(t, n, "SELECT 1")
+}
+
+// checkAdvisoryLockHolders checks that a session which works under an advisory lock blocks a switchover, and that it no
+// longer does so when it is idle.
+func checkAdvisoryLockHolders(t *testing.T, c *cluster.Cluster) {
+	c.WaitHealthy()
+	primary := c.WaitPrimary(0)
+	holder := openShopSession(t, primary, "SELECT pg_advisory_lock(1)")
+	process := fmt.Sprintf("process %d ", holder.PgConn().PID())
+	// The holder works until the row exists. Unlike a series of statements, this never looks idle on a busy machine.
+	work := holder.PgConn().Exec(t.Context(), `DO $$BEGIN
+		WHILE NOT EXISTS (SELECT FROM writes WHERE client = 'migrated') LOOP PERFORM pg_sleep(0.1); END LOOP; END$$`)
+	r := primary.CLI("switchover", "--yes")
+	wantRefusal(t, r, "under an advisory lock")
+	require.Contains(t, r.Err, "as a migration does: "+process)
+	primary.Exec("app", "INSERT INTO writes VALUES (0, 'migrated')")
+	require.NoError(t, work.Close())
+
+	waitNoOperation(c, 0)
+	require.Contains(t, runCommand(c, primary, "switchover", "--yes").Out, "Ended: "+process)
+	wantSQLState(t, holder, "SELECT 1", "57P01")
+	c.WaitHealthy()
 }
 
 func checkCertificateRolesRefused(t *testing.T, c *cluster.Cluster) {
