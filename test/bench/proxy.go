@@ -21,6 +21,9 @@ import (
 // route is one way from pgbench to the primary.
 type route struct{ name, address string }
 
+// plainTextRoute is the name of the only route whose client uses no TLS.
+const plainTextRoute = "--ca, plain text"
+
 // buildBenchDSN returns the connection string of an ordinary role.
 func buildBenchDSN(addresses ...string) string {
 	return "postgres://bench:bench@" + strings.Join(addresses, ",") + "/bench?sslmode=require"
@@ -54,7 +57,7 @@ client_tls_key_file = matriarch/coord-1/state/pg/tls/server.key
 `
 
 // benchProxy compares the proxy's throughput with HAProxy's and PgBouncer's, and the gateway's with HAProxy's in front
-// of the same proxy. All connections use TLS and SCRAM.
+// of the same proxy. All connections to the nodes use TLS and SCRAM.
 func benchProxy(ctx context.Context, o options) (err error) {
 	m := newMatriarch(o)
 	defer func() { err = errors.Join(err, m.down(context.WithoutCancel(ctx))) }()
@@ -100,9 +103,15 @@ func benchProxy(ctx context.Context, o options) (err error) {
 	return measurePauses(ctx, o, m, out)
 }
 
-// compareGateway compares the gateway with HAProxy. Both forward to the proxy on the primary's host.
+// compareGateway compares HAProxy and the gateway with --ca with the gateway that only copies bytes. All forward to the
+// proxy on the primary's host. With --ca, a client needs no TLS on loopback, but most drivers use it by default.
 func compareGateway(ctx context.Context, o options, out io.Writer) error {
-	routes := []route{{"HAProxy to proxy", "127.0.77.1:5002"}, {"gateway to proxy", "127.0.77.1:5003"}}
+	routes := []route{
+		{"gateway", "127.0.77.1:5003"},
+		{"gateway --ca", "127.0.77.1:5004"},
+		{plainTextRoute, "127.0.77.1:5004"},
+		{"HAProxy to proxy", "127.0.77.1:5002"},
+	}
 	if err := compareRoutes(ctx, o, routes, out, "queries/s", o.measureQueries); err != nil {
 		return err
 	}
@@ -141,8 +150,8 @@ func (o options) createBenchRole(ctx context.Context, s system) error {
 		o.runSQL(ctx, s, "CREATE DATABASE bench OWNER bench"))
 }
 
-// startForwarders runs HAProxy, PgBouncer and the gateway until ctx ends. Like Matriarch's processes, each has its own
-// session, because the kernel may divide CPU time between sessions.
+// startForwarders runs HAProxy, PgBouncer and both gateways until ctx ends. Like Matriarch's processes, each has its
+// own session, because the kernel may divide CPU time between sessions.
 func startForwarders(ctx context.Context, o options) error {
 	var errs []error
 	for name, text := range map[string]string{
@@ -154,8 +163,13 @@ func startForwarders(ctx context.Context, o options) error {
 	if os.Geteuid() == 0 {
 		pgbouncer = append(pgbouncer, "-u", "postgres")
 	}
-	gateway := []string{o.exe, "gateway", "--listen", "127.0.77.1", "--port", "5003:6433", "127.0.77.11"}
-	for _, args := range [][]string{{"haproxy", "-db", "-n", "100", "-f", "haproxy.cfg"}, pgbouncer, gateway} {
+	const ca = "matriarch/coord-1/state/pg/tls/ca.crt"
+	for _, args := range [][]string{
+		{"haproxy", "-db", "-n", "100", "-f", "haproxy.cfg"},
+		pgbouncer,
+		{o.exe, "gateway", "--listen", "127.0.77.1", "--port", "5003:6433", "127.0.77.11"},
+		{o.exe, "gateway", "--ca", ca, "--listen", "127.0.77.1", "--port", "5004:6433", "127.0.77.11"},
+	} {
 		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 		cmd.Dir, cmd.SysProcAttr = o.dir, &syscall.SysProcAttr{Setsid: true}
 		errs = append(errs, cmd.Start())
@@ -201,7 +215,11 @@ func compareRoutes(
 	rates := make([][]float64, len(routes))
 	for range o.runs {
 		for _, i := range rand.Perm(len(routes)) {
-			rate, err := measure(ctx, buildBenchDSN(routes[i].address))
+			dsn := buildBenchDSN(routes[i].address)
+			if routes[i].name == plainTextRoute {
+				dsn = strings.Replace(dsn, "sslmode=require", "sslmode=disable", 1)
+			}
+			rate, err := measure(ctx, dsn)
 			if err != nil {
 				return fmt.Errorf("%s: %w", routes[i].name, err)
 			}

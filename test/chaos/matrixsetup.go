@@ -38,14 +38,21 @@ func (f *lab) setUpMatriarch(ctx context.Context, v victim) (routes, error) {
 		return routes{}, err
 	}
 	printed, err := f.readPrintedDSN(ctx)
-	gateway := f.startGateway(ctx, &node{i: clientHost}, v.host)
+	if err != nil {
+		return routes{}, err
+	}
+	gateway, err := f.startGateway(ctx, &node{i: clientHost}, v.host)
 	return routes{viaGateway: gateway, viaProxy: proxyDSN(v.survivor), viaString: printed}, err
 }
 
-// startGateway runs a gateway on a host, or on the controller if that is nil. The gateway lists the host first before
-// the others. The result is a connection string without any timeout.
-func (f *lab) startGateway(ctx context.Context, on *node, first int) string {
-	command := []string{f.exe, "gateway", ip(first)}
+// startGateway runs a verifying gateway on a host, or on the controller if that is nil. The gateway lists the host
+// first before the others. The result is a connection string without any timeout.
+func (f *lab) startGateway(ctx context.Context, on *node, first int) (string, error) {
+	ca := filepath.Join(f.nodes[0].dir, "gateway-ca.crt") // A fault may take the node's disk away.
+	if err := sh("cp " + filepath.Join(f.nodes[0].state(), "pg/tls/ca.crt") + " " + ca); err != nil {
+		return "", err
+	}
+	command := []string{f.exe, "gateway", "--ca", ca, ip(first)}
 	for _, n := range f.nodes {
 		if n.i != first && n.group != arbiterGroup {
 			command = append(command, ip(n.i))
@@ -60,7 +67,7 @@ func (f *lab) startGateway(ctx context.Context, on *node, first int) string {
 			f.trace.logf("the gateway exited: %v", err)
 		}()
 	}
-	return fmt.Sprintf("host=localhost port=%d dbname=app", proxyPort)
+	return fmt.Sprintf("host=localhost port=%d dbname=app", proxyPort), nil
 }
 
 // storeCitusPassword lets the clients' role connect between nodes. It needs the Raft leader, which may still be moving.

@@ -120,8 +120,12 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	if err != nil {
 		return v, err
 	}
+	gateway, err := f.startGateway(ctx, nil, h1)
+	if err != nil {
+		return v, err
+	}
 	impatient, err := f.startImpatientClients(ctx, impatientOptions{
-		via:    routes{viaGateway: f.startGateway(ctx, nil, h1), viaString: printed.clients[0].conninfo},
+		via:    routes{viaGateway: gateway, viaString: printed.clients[0].conninfo},
 		login:  " user=" + clientRole + " password=" + clientPassword,
 		groups: groups(),
 	})
