@@ -56,6 +56,9 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	default:
 		r.State, r.Role = fsm.StateRunning, fsm.RoleStandby
 	}
+	if v.Job == fsm.StateRestarting { // The proxies must move their readers while the server still runs.
+		r.State = v.Job
+	}
 	if g.HasHolder() && g.Lease.Holder == v.Self && !g.IsOpen() && v.Sentinel.Primary {
 		r.State = fsm.StatePromoting
 	}

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
@@ -24,6 +26,21 @@ func TestPromotingIsNotOpen(t *testing.T) {
 		if r := b.keepalives[len(b.keepalives)-1].Report; r.Role != "primary" || r.Open {
 			b.t.Errorf("during the promotion it reports role %s, open %t", r.Role, r.Open)
 		}
+	})
+}
+
+// TestRestartIsReportedBeforeShutdown checks that the proxies can learn of a standby's restart while it waits for its
+// readers to leave.
+func TestRestartIsReportedBeforeShutdown(t *testing.T) {
+	withAgent(t, "b", asStandby, func(b *fixture) {
+		time.Sleep(time.Second)
+		b.update(func() { b.agent.cfg.AwaitReadersLeft = func(context.Context) { time.Sleep(2 * time.Second) } })
+		require.NoError(b.t, b.agent.Restart(b.t.Context()))
+		time.Sleep(time.Second)
+		require.Zero(b.t, b.count("stop"))
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		require.Equal(b.t, fsm.StateRestarting, b.keepalives[len(b.keepalives)-1].Report.State)
 	})
 }
 
