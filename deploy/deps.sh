@@ -116,6 +116,7 @@ find_missing() {
   /usr/bin/python3 -c 'import psycopg' 2>/dev/null || need "psycopg 3, for the driver tests" python3-psycopg
   /usr/bin/python3 -c 'import psycopg_pool' 2>/dev/null ||
     need "psycopg's pool, for the driver tests" python3-psycopg-pool
+  /usr/bin/python3 -c 'import django' 2>/dev/null || need "Django, for the driver tests" python3-django
   [ -f /usr/share/java/HikariCP.jar ] || need "HikariCP, for the driver tests" libhikaricp-java libslf4j-java
   php --ri pdo_pgsql >/dev/null 2>&1 || need "PHP with PDO, for the driver tests" php-cli php-pgsql
   /usr/bin/python3 -c 'import asyncpg' 2>/dev/null || need "asyncpg, for the driver tests" python3-asyncpg
@@ -254,13 +255,13 @@ END
   chmod 755 "$dir/pgbouncer"
 }
 
-# node-postgres comes from npm, because Debian's package cannot be installed beside other builds of Node.js.
-fetch_node_postgres() {
-  local version=8.23.1 dir=.cache/node-postgres
-  [ ! -d "$dir/node_modules/pg" ] || return 0
-  say "downloading node-postgres $version into .cache, for the driver tests"
-  timeout 120 npm install --silent --ignore-scripts --prefix "$dir" "pg@$version" ||
-    say "could not get node-postgres; the test of pools through the gateway will be skipped"
+# These drivers come from npm, because Debian's packages cannot be installed beside other builds of Node.js.
+fetch_node_drivers() {
+  local packages=(pg@8.23.1 postgres@4.4.0 drizzle-orm@0.45.4) dir=.cache/node-postgres
+  [ ! -d "$dir/node_modules/drizzle-orm" ] || return 0
+  say "downloading ${packages[*]} into .cache, for the driver tests"
+  timeout 120 npm install --silent --ignore-scripts --prefix "$dir" "${packages[@]}" ||
+    say "could not get the drivers for Node.js; the test of pools through the gateway will be skipped"
 }
 
 # The test that builds these clients has no network.
@@ -363,6 +364,6 @@ if [ "$PURPOSE" != demo ]; then
 fi
 if [ "$PURPOSE" = full ]; then
   fetch_pgbouncer
-  fetch_node_postgres
+  fetch_node_drivers
   fetch_go_drivers
 fi

@@ -2,11 +2,13 @@ package e2e
 
 import (
 	"bufio"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -26,31 +28,24 @@ const (
 	nodeModules    = "../../.cache/node-postgres/node_modules"
 	poolJars       = "/usr/share/java/{HikariCP,postgresql,slf4j-api,slf4j-nop}.jar"
 	gatewayAddress = "localhost:6433"
+
+	// readerRole uses the standbys' port.
+	readerRole = "reader"
+	// endToEndRole uses a second gateway, without --ca, and verifies the server itself. Its sessions stay with a node.
+	endToEndRole = "end_to_end"
 )
 
-// TestPoolsThroughGateway takes real pools through planned work, power losses and a partition. They all connect through
-// one gateway, and verify the server's certificate. Their query timeout is long during planned work, which must cause
-// no error. They have none during the power losses, so that only the gateway can free them.
+// TestPoolsThroughGateway takes real pools with their defaults through planned work, power losses and a partition.
+// Their query timeout is long during planned work, which must cause no error. They have none during the power losses,
+// so that only the gateway can free them.
 func TestPoolsThroughGateway(t *testing.T) {
-	full.Only(t)
-	const probe = "type javac node nft; /usr/bin/python3 -c 'import psycopg_pool'; php --ri pdo_pgsql; " +
-		"ls " + poolJars + " " + nodeModules + "; GOPROXY=off go list -C testdata/pools -deps >/dev/null"
-	if out, err := exec.Command("bash", "-ec", probe).CombinedOutput(); err != nil {
-		t.Skipf("needs the drivers that `deploy/deps.sh full` installs: %s", out)
-	}
-	t.Parallel()
-	if !cluster.InNamespaces(t) {
+	dir, isInside := preparePools(t)
+	if !isInside {
 		return
 	}
-	dir := pgtest.CopyFromCheckout(t, "testdata/pools")
-	runShell(t, fmt.Sprintf(`cp -r %[2]s %[1]s; cd %[1]s; go build -buildvcs=false -o pools
-		cp %[3]s .; javac -cp '*' Hikari.java`, dir, nodeModules, poolJars))
-	c := startGuideCluster(t)
+	c := startGuideCluster(t, "--proxy-standby", "0.0.0.0:6435")
 	first := c.Nodes[0]
-	first.Exec(cluster.Database, "CREATE TABLE commits (id uuid DEFAULT gen_random_uuid())",
-		"GRANT ALL ON commits TO PUBLIC")
-	startGateway(c)
-	setPoolTimeout(t, dir, 30*time.Second)
+	createCommitsTable(first)
 	pools := startPools(c, dir)
 
 	c.Run("COPY waits for a lock", func(t *testing.T) {
@@ -63,21 +58,32 @@ func TestPoolsThroughGateway(t *testing.T) {
 		pools.observe(c, func() {
 			switchOver(c, first, "--yes")
 			c.WaitHealthy()
+			waitWritersOnHost(c, c.WaitPrimary(0, first))
 		}).wantNoErrors(t)
 	})
 	setPoolTimeout(t, dir, 0)
-	c.Run("power loss of the standby that has the sessions", func(*testing.T) { pools.losePower(c, first) })
-	setPoolTimeout(t, dir, 30*time.Second)
-	c.Run("rolling reboot", func(t *testing.T) {
-		for _, r := range pools.observe(c, func() { pools.rebootAll(c) }) {
-			if len(r.aborted) > 0 {
-				t.Errorf("%s got errors in open transactions: %v", r.role, r.aborted)
-			}
-			if r.validates && len(r.failed) > 0 {
-				t.Errorf("%s got errors although it validates its connections: %v", r.role, r.failed)
-			}
-		}
+	c.Run("power loss of the former primary", func(t *testing.T) {
+		pools.losePower(c, first).wantNoErrors(t, endToEndRole, readerRole)
 	})
+	setPoolTimeout(t, dir, 30*time.Second)
+	c.Run("rolling reboot", func(*testing.T) { pools.rebootAll(c) })
+	c.Run("restart of all servers", func(t *testing.T) {
+		pools.observe(c, func() {
+			runCommand(c, first, "restart", "--all", "--yes")
+			c.WaitHealthy()
+		}).wantNoErrors(t)
+	})
+	c.Run("upgrade of all agents", func(t *testing.T) {
+		pools.observe(c, func() { replaceAllBinaries(c) }).wantNoErrors(t)
+	})
+	c.Run("rotation of the CA", func(t *testing.T) {
+		pools.observe(c, func() {
+			runCommand(c, first, "ca", "rotate", "--yes")
+			c.WaitHealthy()
+			copyCA(c, dir) // Only the client that verifies the server itself reads the file again.
+		}).wantNoErrors(t, endToEndRole)
+	})
+	c.Run("rolling reboot with the new CA", func(*testing.T) { pools.rebootAll(c) })
 	setPoolTimeout(t, dir, 0)
 	c.Run("power loss of the primary", func(*testing.T) { pools.losePower(c, c.WaitPrimary(0)) })
 	c.Run("power loss of another standby", func(*testing.T) {
@@ -94,6 +100,74 @@ func TestPoolsThroughGateway(t *testing.T) {
 		})
 		pools.wantAllRows(t, c.WaitPrimary(0, primary))
 	})
+}
+
+// preparePools runs the test again in namespaces of its own. There, it builds the clients and returns their directory.
+func preparePools(t *testing.T) (dir string, isInside bool) {
+	full.Only(t)
+	const probe = "type javac node nft; /usr/bin/python3 -c 'import django, psycopg_pool'; php --ri pdo_pgsql; " +
+		"ls " + poolJars + " " + nodeModules + "/{pg,postgres,drizzle-orm}; " +
+		"GOPROXY=off go list -C testdata/pools -deps >/dev/null"
+	if out, err := exec.Command("bash", "-ec", probe).CombinedOutput(); err != nil {
+		t.Skipf("needs the drivers that `deploy/deps.sh full` installs: %s", out)
+	}
+	t.Parallel()
+	if !cluster.InNamespaces(t) {
+		return "", false
+	}
+	dir = pgtest.CopyFromCheckout(t, "testdata/pools")
+	runShell(t, fmt.Sprintf(`cp -r %[2]s %[1]s; cd %[1]s; go build -buildvcs=false -o pools
+		cp %[3]s .; javac -cp '*' Hikari.java`, dir, nodeModules, poolJars))
+	setPoolTimeout(t, dir, 30*time.Second)
+	return dir, true
+}
+
+// createCommitsTable creates the clients' table, with a row for the reader.
+func createCommitsTable(primary *cluster.Node) {
+	primary.Exec(cluster.Database, "CREATE TABLE commits (id uuid DEFAULT gen_random_uuid())",
+		"GRANT ALL ON commits TO PUBLIC", "INSERT INTO commits DEFAULT VALUES")
+}
+
+// proxySession is a row of `matriarch sessions`.
+type proxySession struct{ Proxy, User string }
+
+func listProxySessions(c *cluster.Cluster) (sessions []proxySession) {
+	r := runCommand(c, c.Nodes[0], "--output", "json", "sessions")
+	require.NoError(c.T, json.Unmarshal([]byte(r.Out), &sessions))
+	return sessions
+}
+
+// waitWritersOnHost waits until all sessions that can follow the primary use the proxy on its host.
+func waitWritersOnHost(c *cluster.Cluster, primary *cluster.Node) {
+	c.Eventually("the sessions are on the host of "+primary.Name, func() error {
+		writers := slices.DeleteFunc(listProxySessions(c), func(s proxySession) bool {
+			return s.User == readerRole || s.User == endToEndRole
+		})
+		isElsewhere := func(s proxySession) bool { return s.Proxy != primary.Name }
+		if len(writers) == 0 || slices.ContainsFunc(writers, isElsewhere) {
+			return fmt.Errorf("the sessions are %+v", writers)
+		}
+		return nil
+	})
+}
+
+// replaceAllBinaries restarts one agent after another with another file, as the upgrade of a package does.
+func replaceAllBinaries(c *cluster.Cluster) {
+	upgraded := filepath.Join(c.Dir, "matriarch")
+	runShell(c.T, "cp -p "+c.Bin+" "+upgraded)
+	for _, n := range c.Nodes {
+		starts := strings.Count(n.Log(), "node started")
+		n.Stop()
+		n.UseBinary(upgraded)
+		n.Start()
+		c.Eventually("the new agent of "+n.Name+" runs", func() error {
+			if strings.Count(n.Log(), "node started") == starts {
+				return errNotYet
+			}
+			return nil
+		})
+		c.WaitHealthy()
+	}
 }
 
 // setPoolTimeout sets the query timeout of the clients in dir, in whole seconds. Zero means none.
@@ -113,16 +187,21 @@ func cutOffFromNodes(c *cluster.Cluster, n *cluster.Node) {
 	}'`, findHostName(c, n), strings.Join(peers, ", ")))
 }
 
-// startGateway runs a gateway on the clients' host, without privileges, and waits until it listens.
-func startGateway(c *cluster.Cluster) {
-	cmd := exec.Command(c.Bin, "gateway")
+// copyCA gives the clients in dir the current certificate of the CA.
+func copyCA(c *cluster.Cluster, dir string) {
+	runShell(c.T, fmt.Sprintf("cd %s; install -m 644 %s/pg/tls/ca.crt ca.new; mv ca.new ca.crt", dir, c.Nodes[0].Dir))
+}
+
+// startGateway runs a gateway on the clients' host, without privileges, and waits until it listens on the address.
+func startGateway(c *cluster.Cluster, dir, address string, flags ...string) {
+	cmd := exec.Command(c.Bin, append([]string{"gateway"}, flags...)...)
 	for _, n := range c.Nodes {
 		cmd.Args = append(cmd.Args, n.IP)
 	}
 	cmd.SysProcAttr = cluster.As(c.T, "nobody")
-	startClientProgram(c.T, "/", cmd)
+	startClientProgram(c.T, dir, cmd)
 	c.Eventually("the gateway listens", func() error {
-		conn, err := net.Dial("tcp", gatewayAddress)
+		conn, err := net.Dial("tcp", address)
 		if err != nil {
 			return err
 		}
@@ -145,7 +224,7 @@ func copyBehindLock(c *cluster.Cluster, primary *cluster.Node) {
 	const rows = 1000
 	var load errgroup.Group
 	load.Go(func() error {
-		conn, err := pgx.Connect(ctx, "postgresql://loader:client@"+gatewayAddress+"/app?sslmode=require")
+		conn, err := pgx.Connect(ctx, "postgresql://loader:client@"+gatewayAddress+"/app")
 		if err != nil {
 			return err
 		}
@@ -179,17 +258,15 @@ func pauseClientNetwork(t *testing.T) {
 }
 
 // poolClient is a running program of testdata/pools. It has the workers 0 and 1, which commit one row after another.
-// Before each transaction, it reads its query timeout in seconds from the file "timeout". Afterwards, it prints the
-// worker and one of these outcomes:
+// Most of them read a query timeout in seconds from the file "timeout" before each transaction. Afterwards, each prints
+// the worker and one of these outcomes:
 //
 //	committed ID
 //	failed ERROR     (before the transaction had begun)
 //	aborted ERROR    (in the open transaction)
 type poolClient struct {
-	role string
-	// validates is true if the client never uses a connection without first testing it or opening it.
-	validates bool
-	command   []string
+	role    string
+	command []string
 
 	mu       sync.Mutex
 	outcomes []poolOutcome
@@ -202,37 +279,40 @@ type poolOutcome struct {
 
 type poolClients []*poolClient
 
-// startPools starts all clients with the strings that `matriarch dsn --gateway` prints, and waits until they commit.
+// startPools starts the gateways, PgBouncer and all clients, and waits until they commit.
 func startPools(c *cluster.Cluster, dir string) poolClients {
 	first := c.Nodes[0]
-	runShell(c.T, fmt.Sprintf("cp %s/pg/tls/ca.crt %s", first.Dir, dir))
-	dsn := func(format string) string {
-		r := first.CLI("dsn", "--gateway", "--format", format, cluster.Database)
-		wantExitZero(c.T, r)
-		require.Contains(c.T, r.Out, "sslmode=require")
-		require.NotContains(c.T, strings.ToLower(r.Out), "timeout")
-		return strings.Replace(strings.TrimSpace(r.Out), "sslmode=require", "sslmode=verify-full&sslrootcert=ca.crt", 1)
+	copyCA(c, dir)
+	startGateway(c, dir, gatewayAddress, "--ca", "ca.crt", "--port", "6433", "--port", "6435")
+	startGateway(c, dir, "localhost:7433", "--port", "7433:6433")
+	bouncer := exec.Command(findPgBouncer(c.T), "--quiet", "pgbouncer.ini")
+	bouncer.SysProcAttr = cluster.AsPostgres(c.T)
+	startClientProgram(c.T, dir, bouncer)
+	dsn := func(flags ...string) string {
+		r := runCommand(c, first, slices.Concat([]string{"dsn", "--gateway"}, flags, []string{cluster.Database})...)
+		require.NotContains(c.T, r.Out, "?", "the URL has options")
+		return strings.TrimSpace(r.Out)
 	}
-	uri, jdbc := dsn("uri"), dsn("jdbc")
+	uri := dsn("--format", "uri")
 	const (
-		pdo            = "pgsql:host=localhost;port=6433;dbname=app;sslmode=verify-full;sslrootcert=ca.crt"
-		alwaysValidate = "-Dcom.zaxxer.hikari.aliveBypassWindowMs=0"
+		python      = "/usr/bin/python3"
+		endToEndURI = "postgresql://localhost:7433/app?sslmode=verify-full&sslrootcert=ca.crt"
+		// An exit counts as an error, and a service manager would start the program again.
+		restartAfterExit = `while :; do node "$@"; echo 0 failed the program has exited; sleep 1; done`
 	)
 	pools := poolClients{
-		{role: "hikari", command: []string{"java", "-cp", "*:.", "Hikari", jdbc}},
+		{role: "hikari", command: []string{"java", "-cp", "*:.", "Hikari", dsn("--format", "jdbc")}},
 		{role: "pgxpool", command: []string{"./pools", uri, "pgx"}},
 		{role: "lib_pq", command: []string{"./pools", uri, "pq"}},
 		{role: "node_postgres", command: []string{"node", "node.js", uri}},
-		{role: "psycopg", command: []string{"/usr/bin/python3", "pool.py", uri}},
-	}
-	for _, p := range []*poolClient{
-		{role: "pdo", command: []string{"php", "pdo.php", pdo}},
-		{role: "hikari_validating", command: []string{"java", "-cp", "*:.", alwaysValidate, "Hikari", jdbc}},
-		{role: "pgxpool_validating", command: []string{"./pools", uri, "pgx-validating"}},
-		{role: "psycopg_validating", command: []string{"/usr/bin/python3", "pool.py", uri, "validating"}},
-	} {
-		p.validates = true
-		pools = append(pools, p)
+		{role: "postgres_js", command: []string{"sh", "-c", restartAfterExit, "sh", "postgresjs.mjs", uri}},
+		{role: "drizzle", command: []string{"sh", "-c", restartAfterExit, "sh", "drizzle.mjs", uri}},
+		{role: "psycopg", command: []string{python, "pool.py", uri}},
+		{role: "django", command: []string{python, "django_requests.py", uri}},
+		{role: "pdo", command: []string{"php", "pdo.php", "pgsql:host=localhost;port=6433;dbname=app"}},
+		{role: "behind_pgbouncer", command: []string{"node", "node.js", "postgresql://127.0.0.1:7432/app"}},
+		{role: readerRole, command: []string{"./pools", dsn("--format", "uri", "--standby"), "reader"}},
+		{role: endToEndRole, command: []string{"node", "node.js", endToEndURI}},
 	}
 	for _, p := range pools {
 		cmd := createClientCommand(c, p.role, p.command)
@@ -308,10 +388,10 @@ func (p *poolClient) summarize(since time.Time) poolReport {
 	return r
 }
 
-func (reports poolReports) wantNoErrors(t *testing.T) {
+func (reports poolReports) wantNoErrors(t *testing.T, exemptRoles ...string) {
 	t.Helper()
 	for _, r := range reports {
-		if errs := slices.Concat(r.failed, r.aborted); len(errs) > 0 {
+		if errs := slices.Concat(r.failed, r.aborted); len(errs) > 0 && !slices.Contains(exemptRoles, r.role) {
 			t.Errorf("%s got errors: %v", r.role, errs)
 		}
 	}
@@ -362,25 +442,36 @@ func (pools poolClients) observe(c *cluster.Cluster, action func()) (reports poo
 }
 
 // losePower cuts the power of a host. It restores the power when the cluster has adapted and all clients commit again.
-func (pools poolClients) losePower(c *cluster.Cluster, n *cluster.Node) {
-	pools.observe(c, func() {
+func (pools poolClients) losePower(c *cluster.Cluster, n *cluster.Node) poolReports {
+	reports := pools.observe(c, func() {
 		silenceHost(c, n)
 		n.PowerOff()
 		c.WaitPrimary(0, n)
 		c.WaitHealthy()
 	})
 	bootHost(c, n)
+	return reports
 }
 
-// rebootAll reboots one host after another. It starts with the primary, so that the sessions move more than once.
+// rebootAll reboots one host after another. It starts with the primary, so that the sessions move more than once. Only
+// the client without --ca may get errors, and none in an open transaction.
 func (pools poolClients) rebootAll(c *cluster.Cluster) {
 	primary := c.WaitPrimary(0)
-	for _, n := range append([]*cluster.Node{primary}, others(c.Nodes, primary)...) {
-		n.Interrupt()
-		waitNoProcesses(c, n)
-		silenceHost(c, n)
-		pools.waitCommits(c)
-		bootHost(c, n)
+	reports := pools.observe(c, func() {
+		for _, n := range append([]*cluster.Node{primary}, others(c.Nodes, primary)...) {
+			fmt.Fprintln(os.Stderr, time.Now().Format("15:04:05.000"), "rebooting", n.Name)
+			n.Interrupt()
+			waitNoProcesses(c, n)
+			silenceHost(c, n)
+			pools.waitCommits(c)
+			bootHost(c, n)
+		}
+	})
+	reports.wantNoErrors(c.T, endToEndRole)
+	for _, r := range reports {
+		if r.role == endToEndRole && len(r.aborted) > 0 {
+			c.T.Errorf("%s got errors in open transactions: %v", r.role, r.aborted)
+		}
 	}
 }
 

@@ -82,7 +82,7 @@ func TestDriverRecipes(t *testing.T) {
 
 // startGuideCluster starts three hosts with the addresses of the guide's examples, and with the default lease. The
 // clients' host has fixed ARP entries, because a failed ARP request would show it that a host is lost.
-func startGuideCluster(t *testing.T) *cluster.Cluster {
+func startGuideCluster(t *testing.T, flags ...string) *cluster.Cluster {
 	t.Helper()
 	runShell(t, network{
 		bridgeScript: "ip addr add 10.0.0.254/24 dev br0",
@@ -92,6 +92,7 @@ func startGuideCluster(t *testing.T) *cluster.Cluster {
 	}.script())
 	c := cluster.New(t)
 	c.UsesDefaultProxy = true
+	c.Flags = append(c.Flags, flags...)
 	for i := 1; i <= 3; i++ {
 		c.Hosts = append(c.Hosts, cluster.Host{Name: fmt.Sprintf("h%d", i), Address: fmt.Sprintf("10.0.0.1%d", i)})
 	}

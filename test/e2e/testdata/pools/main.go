@@ -1,5 +1,5 @@
 // This client of TestPoolsThroughGateway uses pgxpool, or database/sql with lib/pq. Its arguments are a URI and the
-// kind of pool: pgx, pgx-validating or pq. The type poolClient describes its output.
+// kind of pool: pgx, pq or reader. The type poolClient describes its output. A reader prints a row that exists.
 package main
 
 import (
@@ -17,6 +17,7 @@ import (
 
 const (
 	insert = "INSERT INTO commits DEFAULT VALUES RETURNING id::text"
+	read   = "SELECT id::text FROM commits LIMIT 1"
 	pause  = 100 * time.Millisecond
 )
 
@@ -26,10 +27,13 @@ type transaction func(ctx context.Context) (id string, hasBegun bool, err error)
 func main() {
 	uri, kind := os.Args[1], os.Args[2]
 	var commit transaction
-	if kind == "pq" {
+	switch kind {
+	case "pq":
 		commit = openPQ(uri)
-	} else {
-		commit = openPgx(uri, kind == "pgx-validating")
+	case "pgx":
+		commit = openPgx(uri, insert)
+	case "reader":
+		commit = openPgx(uri, read)
 	}
 	go work(0, commit)
 	work(1, commit)
@@ -68,15 +72,8 @@ func newContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), timeout)
 }
 
-func openPgx(uri string, validates bool) transaction {
-	config, err := pgxpool.ParseConfig(uri)
-	if err != nil {
-		log.Fatal(err)
-	}
-	if validates {
-		config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return true }
-	}
-	pool, err := pgxpool.NewWithConfig(context.Background(), config)
+func openPgx(uri, statement string) transaction {
+	pool, err := pgxpool.New(context.Background(), uri)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -84,7 +81,7 @@ func openPgx(uri string, validates bool) transaction {
 		err = pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
 			hasBegun = true
 			defer time.Sleep(pause)
-			return tx.QueryRow(ctx, insert).Scan(&id)
+			return tx.QueryRow(ctx, statement).Scan(&id)
 		})
 		return id, hasBegun, err
 	}

@@ -1,5 +1,4 @@
-# This client of TestPoolsThroughGateway takes a URI, and optionally the word "validating". The type poolClient
-# describes its output.
+# This client of TestPoolsThroughGateway takes a URI. The type poolClient describes its output.
 import contextlib
 import logging
 import os
@@ -10,21 +9,6 @@ import time
 
 import psycopg
 import psycopg_pool
-
-
-class ValidatingPool(psycopg_pool.ConnectionPool):
-    """This pool validates like check=ConnectionPool.check_connection, which Debian 12's version 3.1 does not have."""
-
-    def getconn(self, timeout=None):
-        while True:
-            conn = super().getconn(timeout)
-            try:
-                conn.autocommit = True
-                conn.execute("")
-                conn.autocommit = False
-                return conn
-            except psycopg.Error:
-                self.putconn(conn)
 
 
 @contextlib.contextmanager
@@ -56,7 +40,6 @@ def work(worker):
 
 
 logging.disable(logging.WARNING)  # The pool warns about each connection that it discards.
-pool_class = ValidatingPool if "validating" in sys.argv else psycopg_pool.ConnectionPool
-pool = pool_class(sys.argv[1], open=True)
+pool = psycopg_pool.ConnectionPool(sys.argv[1], open=True)
 threading.Thread(target=work, args=(0,)).start()
 work(1)
