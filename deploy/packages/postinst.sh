@@ -31,6 +31,6 @@ if [ -n "$upgrade" ]; then
 else
   echo "matriarch: to set up a node, run 'matriarch doctor', then 'matriarch bootstrap' or 'matriarch join',"
   echo "then 'systemctl enable --now matriarch'."
-  echo "On an application's host, write GATEWAY_ARGS=\"HOST...\" to /etc/default/matriarch-gateway instead,"
-  echo "then run 'systemctl enable --now matriarch-gateway'."
+  echo "On an application's host, write GATEWAY_ARGS=\"--ca CA HOST...\" to /etc/default/matriarch-gateway instead,"
+  echo "then run 'systemctl enable --now matriarch-gateway'. On a node, 'matriarch dsn --gateway' prints the arguments."
 fi
