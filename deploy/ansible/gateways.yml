@@ -1,5 +1,6 @@
 ---
-# Runs a gateway on every host of the group matriarch_gateways. The playbook is idempotent, and needs no node to be up.
+# Runs a gateway on every host of the group matriarch_gateways. The playbook is idempotent. Only a gateway that does
+# not have the nodes' CA yet needs a running cluster.
 - name: Check the application hosts
   hosts: matriarch_gateways
   become: true

@@ -15,3 +15,24 @@
       ansible.builtin.include_role:
         name: matriarch
         tasks_from: rotate
+
+# A running gateway follows the rotation by itself, but reads the file at its next start.
+- name: Give the gateways the new CA
+  hosts: matriarch_gateways
+  become: true
+  gather_facts: false
+  tasks:
+    - name: Update the file of the CAs
+      when: matriarch_rotate_ca | default(false) | bool
+      block:
+        - name: Get the nodes' CAs
+          ansible.builtin.include_role:
+            name: matriarch
+            tasks_from: gateway-ca
+            public: true
+
+        - name: Check that a node has answered
+          ansible.builtin.assert:
+            that: matriarch_gateway_ca_answers | length > 0 or not matriarch_gateway_wants_ca | bool
+            fail_msg: "Could not read the new CA from a node. Run gateways.yml before this gateway's next start."
+            quiet: true

@@ -129,7 +129,8 @@ func (s *session) rotateCertificates(ctx context.Context) (string, error) {
 			}
 			before = now
 		}
-		return s.waitHealthy(ctx, s.nodes[0])
+		_, err := s.nodes[0].ssh(ctx, "cmp "+gatewayCAFile+" /var/lib/matriarch/pg/tls/ca.crt && "+gatewayWriteScript)
+		return errors.Join(err, s.waitHealthy(ctx, s.nodes[0]))
 	})
 	if err == nil && failed > 0 {
 		err = errors.New(summary)

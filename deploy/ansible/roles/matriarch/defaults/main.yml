@@ -91,6 +91,10 @@ matriarch_gateway_nodes: "{{ matriarch_gateway_proxies | map(attribute='address'
 # The ports of their proxies, as PORT or "LOCAL:PORT". A host that is also a node needs other local ports, such as
 # ["7433:6433"]. The default includes the workers' and the standbys' ports if matriarch_config enables them.
 matriarch_gateway_ports: "{{ matriarch_gateway_proxies | map(attribute='ports') | flatten | unique }}"
+# Whether the gateway verifies the nodes, so that sessions survive their reboots: true, false or auto. With auto, an
+# existing gateway stays as it is, and a new one verifies the nodes if they support that. Applications that use
+# sslmode=verify-full or client certificates need false.
+matriarch_gateway_verifies: auto
 
 # How long to wait for a node to become healthy, in seconds.
 matriarch_wait: 300

@@ -11,6 +11,12 @@
       matriarch_gateway_nodes and matriarch_gateway_ports."
     quiet: true
 
+- name: Check the value of matriarch_gateway_verifies
+  ansible.builtin.assert:
+    that: matriarch_gateway_verifies == 'auto' or matriarch_gateway_verifies | string | lower in ['true', 'false']
+    fail_msg: "matriarch_gateway_verifies is {{ matriarch_gateway_verifies }}, but must be true, false or auto."
+    quiet: true
+
 # The gateway would otherwise take the proxy's port whenever the node is stopped.
 - name: Check that the gateway leaves the proxy's ports to a node on this host
   ansible.builtin.assert:
@@ -23,11 +29,28 @@
 - name: Install Matriarch
   ansible.builtin.include_tasks: program.yml
 
+- name: Get the nodes' CAs
+  ansible.builtin.include_tasks: gateway-ca.yml
+
+- name: Look for the file of the CAs
+  ansible.builtin.stat:
+    path: "{{ matriarch_gateway_ca_file }}"
+    get_checksum: false
+  register: matriarch_gateway_ca_copy
+
+- name: Check that the gateway can verify the nodes
+  ansible.builtin.assert:
+    that: matriarch_gateway_ca_copy.stat.exists and not matriarch_gateway_is_refused | bool
+    fail_msg: "The gateway cannot verify the nodes, because none of them answers, or because 'matriarch dsn --gateway'
+      does not suggest --ca there. Start or upgrade the nodes, or set matriarch_gateway_verifies to false."
+    quiet: true
+  when: matriarch_gateway_has_ca | bool and not ansible_check_mode
+
 - name: Write the gateway's arguments
   ansible.builtin.copy:
     content: |
       # Ansible writes this file. Change matriarch_gateway_nodes or matriarch_gateway_ports instead.
-      GATEWAY_ARGS="--port {{ matriarch_gateway_ports | join(' --port ') }} {{ matriarch_gateway_nodes | join(' ') }}"
+      GATEWAY_ARGS="{{ matriarch_gateway_args | join(' ') }}"
     dest: /etc/default/matriarch-gateway
     owner: root
     group: root

@@ -44,6 +44,19 @@ matriarch_takeover_candidates: "{{ (matriarch_database_hosts | map('extract', ho
 matriarch_database_hosts: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_server')
   | map(attribute='inventory_hostname') | list }}"
 
-# The address, the site and the ports of each proxy that a gateway could use.
+# The name, the address, the site and the ports of each proxy that a gateway could use.
 matriarch_proxies: "{{ lookup('ansible.builtin.template', 'proxies.yml.j2') | from_yaml or [] }}"
 matriarch_gateway_proxies: "{{ matriarch_proxies | selectattr('site', 'eq', matriarch_gateway_site) | list }}"
+
+matriarch_gateway_ca_file: /etc/matriarch-gateway-ca.crt
+# The CAs according to each node that has answered. An empty answer means that the nodes refuse a gateway with --ca.
+matriarch_gateway_ca_answers: "{{ matriarch_gateway_ca_reads.results | default([]) | selectattr('rc', 'defined')
+  | selectattr('rc', 'eq', 0) | map(attribute='stdout') | list }}"
+matriarch_gateway_is_refused: "{{ matriarch_gateway_ca_answers | unique | list == [''] }}"
+matriarch_gateway_wants_ca: "{{ matriarch_gateway_ca_search.rc != 1 if matriarch_gateway_verifies == 'auto'
+  else matriarch_gateway_verifies | bool }}"
+# Only a new gateway does without --ca by itself.
+matriarch_gateway_has_ca: "{{ matriarch_gateway_wants_ca | bool and not (matriarch_gateway_is_refused | bool
+  and matriarch_gateway_verifies == 'auto' and matriarch_gateway_ca_search.rc == 2) }}"
+matriarch_gateway_args: "{{ (['--ca', matriarch_gateway_ca_file] if matriarch_gateway_has_ca | bool else [])
+  + ['--port'] | product(matriarch_gateway_ports) | flatten + matriarch_gateway_nodes }}"
