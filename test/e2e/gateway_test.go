@@ -102,6 +102,30 @@ func TestPoolsThroughGateway(t *testing.T) {
 	})
 }
 
+// TestPoolsThroughGatewayWithCitus reboots all nodes twice, while the pools use a distributed table.
+func TestPoolsThroughGatewayWithCitus(t *testing.T) {
+	needsRealCitus(t)
+	dir, isInside := preparePools(t)
+	if !isInside {
+		return
+	}
+	c := cluster.New(t)
+	c.Proxy = true
+	c.Flags = []string{"--pg-bin", pgtest.Bin(), "--proxy-mode", "move"}
+	first := c.Bootstrap("c1", "--ttl", "20s")
+	c.Join(0, "c2")
+	c.Join(1, "a1", "a2")
+	c.WaitHealthy()
+	waitMetadataInSync(c, first)
+	createCommitsTable(first)
+	first.Exec(cluster.Database, "SELECT create_distributed_table('commits', 'id', shard_count => 4)")
+	pools := startPools(c, dir)
+
+	c.Run("first rolling reboot", func(*testing.T) { pools.rebootAll(c) })
+	c.Run("second rolling reboot", func(*testing.T) { pools.rebootAll(c) })
+	c.Run("no acknowledged row is missing", func(t *testing.T) { pools.wantAllRows(t, c.WaitPrimary(0)) })
+}
+
 // preparePools runs the test again in namespaces of its own. There, it builds the clients and returns their directory.
 func preparePools(t *testing.T) (dir string, isInside bool) {
 	full.Only(t)
@@ -314,8 +338,12 @@ func startPools(c *cluster.Cluster, dir string) poolClients {
 		{role: readerRole, command: []string{"./pools", dsn("--format", "uri", "--standby"), "reader"}},
 		{role: endToEndRole, command: []string{"node", "node.js", endToEndURI}},
 	}
+	hasWorkers := len(c.State().Groups) > 1
 	for _, p := range pools {
 		cmd := createClientCommand(c, p.role, p.command)
+		if hasWorkers {
+			wantExitZero(c.T, first.CLIWithInput("client\n", "citus", "set-password", p.role))
+		}
 		output, err := cmd.StdoutPipe()
 		require.NoError(c.T, err)
 		startClientProgram(c.T, dir, cmd)
@@ -462,7 +490,9 @@ func (pools poolClients) rebootAll(c *cluster.Cluster) {
 			fmt.Fprintln(os.Stderr, time.Now().Format("15:04:05.000"), "rebooting", n.Name)
 			n.Interrupt()
 			waitNoProcesses(c, n)
-			silenceHost(c, n)
+			if c.Hosts != nil {
+				silenceHost(c, n)
+			}
 			pools.waitCommits(c)
 			bootHost(c, n)
 		}
@@ -477,7 +507,9 @@ func (pools poolClients) rebootAll(c *cluster.Cluster) {
 
 // bootHost ends the effect of silenceHost, starts the node, and waits until the cluster is healthy.
 func bootHost(c *cluster.Cluster, n *cluster.Node) {
-	runShell(c.T, "ip netns exec "+findHostName(c, n)+" nft delete table inet lost")
+	if c.Hosts != nil {
+		runShell(c.T, "ip netns exec "+findHostName(c, n)+" nft delete table inet lost")
+	}
 	n.Start()
 	c.WaitHealthy()
 }
