@@ -73,6 +73,9 @@ func TestPoolsThroughGateway(t *testing.T) {
 			c.WaitHealthy()
 		}).wantNoErrors(t)
 	})
+	c.Run("replacement of a node", func(t *testing.T) {
+		pools.observe(c, func() { replaceServerOfReader(c) }).wantNoErrors(t, endToEndRole)
+	})
 	c.Run("upgrade of all agents", func(t *testing.T) {
 		pools.observe(c, func() { replaceAllBinaries(c) }).wantNoErrors(t)
 	})
@@ -153,7 +156,7 @@ func createCommitsTable(primary *cluster.Node) {
 }
 
 // proxySession is a row of `matriarch sessions`.
-type proxySession struct{ Proxy, User string }
+type proxySession struct{ Proxy, Server, User string }
 
 func listProxySessions(c *cluster.Cluster) (sessions []proxySession) {
 	r := runCommand(c, c.Nodes[0], "--output", "json", "sessions")
@@ -173,6 +176,30 @@ func waitWritersOnHost(c *cluster.Cluster, primary *cluster.Node) {
 		}
 		return nil
 	})
+}
+
+// replaceServerOfReader removes a standby that has a reader, and joins its host again with an empty disk.
+func replaceServerOfReader(c *cluster.Cluster) {
+	primary := c.WaitPrimary(0)
+	var n *cluster.Node
+	c.Eventually("a standby has a reader", func() error {
+		for _, s := range listProxySessions(c) {
+			if s.User == readerRole && s.Server != primary.Name {
+				n = c.Named(s.Server)
+				return nil
+			}
+		}
+		return errNotYet
+	})
+	runCommand(c, primary, "remove", n.Name, "--yes")
+	require.Zero(c.T, n.WaitExit())
+	waitNoProcesses(c, n)
+	require.NoError(c.T, os.RemoveAll(n.Dir))
+	require.NoError(c.T, os.Remove(n.Config()))
+	wantExitZero(c.T, n.JoinOnly(primary.NewToken(), primary.Peer()))
+	n.Start()
+	c.WaitState(n.Name+" is a member again", func(st status) error { return checkStreaming(st, n) })
+	c.WaitHealthy()
 }
 
 // replaceAllBinaries restarts one agent after another with another file, as the upgrade of a package does.
