@@ -252,6 +252,10 @@ func (n *node) wireServices() {
 	n.http.HandleCalls()
 	routing.HandleCalls(e, n.pg, n.proxy, n.agent.Fault, n.agent.IsSuspended)
 	switchover.HandleCalls(e.Router, n.pg, n.postgres.Slots.RequestCopies)
+	admin.DrainClients.Handle(e.Router, func(ctx context.Context, none rpc.None) (rpc.None, error) {
+		n.newHandover().DrainClients(ctx)
+		return none, nil
+	})
 	leader.WouldSwitch.Handle(e.Router, planner.DryRun)
 	leader.Probe.Handle(e.Router, (&probe.Prober{State: e.State, Listen: e.Config.Listen, PG: n.pg}).Probe)
 	leader.Recruit.Handle(e.Router, n.answerRecruit)

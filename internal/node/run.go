@@ -211,12 +211,7 @@ func (n *node) handleSignals(
 	}
 	if first == syscall.SIGINT && n.Env.Management.IsActive() {
 		n.systemd.Stopping("shutting down; a primary switches over first")
-		handover := &switchover.Handover{
-			Env: n.Env, PG: n.pg, AnnounceLeaving: n.member.AnnounceLeaving, RefuseReaders: n.member.RefuseReaders,
-		}
-		if n.proxy != nil {
-			handover.DrainProxy = n.proxy.Drain
-		}
+		handover := n.newHandover()
 		if n.pg != nil {
 			go n.extendStopTimeout(handover.ReadProgress)
 		}
@@ -233,6 +228,16 @@ func (n *node) handleSignals(
 		cancel()
 	}
 	cancelNode(signalError{first})
+}
+
+func (n *node) newHandover() *switchover.Handover {
+	handover := &switchover.Handover{
+		Env: n.Env, PG: n.pg, AnnounceLeaving: n.member.AnnounceLeaving, RefuseReaders: n.member.RefuseReaders,
+	}
+	if n.proxy != nil {
+		handover.DrainProxy = n.proxy.Drain
+	}
+	return handover
 }
 
 // extendStopTimeout logs the progress of the node's stop, and keeps systemd from killing the node meanwhile. It never

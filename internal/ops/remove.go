@@ -222,8 +222,25 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	if isEssentialVoter(st, n.ID) {
 		return Refusef("the Raft voters have changed, and %s is now needed as one:\nHINT: repeat the command", n.Name)
 	}
+	isDrained := p.drainClients(ctx, st)
 	r.recordRequest(ctx, fsm.RecordRequest{What: fsm.AuditNodeRemoval, Subject: n.Name})
-	return r.Submit(ctx, fsm.NodeRemove{Node: n.ID, ExpectedRemovedCount: new(len(st.State.Removed))})
+	err = r.Submit(ctx, fsm.NodeRemove{Node: n.ID, ExpectedRemovedCount: new(len(st.State.Removed))})
+	if err != nil && isDrained {
+		r.Notifyf("%s serves no clients any more: to keep it, run 'systemctl restart matriarch' there", n.Name)
+	}
+	return err
+}
+
+// drainClients moves the sessions away from a running node, and reports whether it has tried that. The removal does not
+// depend on the result, because the node may have failed.
+func (p *RemovalPlan) drainClients(ctx context.Context, st view.Status) bool {
+	movesSessions := func(n fsm.Node) bool { return n.Proxy.MovesSessions }
+	_, isSilent := st.Silence(p.node.ID)
+	if isSilent || p.node.IsArbiter() || !slices.ContainsFunc(st.State.Servers(), movesSessions) {
+		return false
+	}
+	_, _ = admin.DrainClients.Send(ctx, p.r.Client, p.node, rpc.None{})
+	return true
 }
 
 // recheckMajority reads the cluster's status again, and returns an error if the live Raft voters would not be a

@@ -163,6 +163,7 @@ func (all *holds) begin(ctx context.Context, key targetKey, operation string, li
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 	h := hold{session.NewHold(ctx, operation, all.customParameters), cancel, time.Now()}
+	h.OnlyPauses = key.epoch.IsZero()
 	all.replace(key, h)
 	context.AfterFunc(ctx, func() { all.releaseIf(key, func(current hold) bool { return current.Hold == h.Hold }) })
 	return h.began
@@ -237,17 +238,20 @@ func listUnparked(sessions []*movableConn, transactionLimit time.Duration) (r Ho
 }
 
 // Hold carries out a request of the Raft leader, or of a dry run.
-func (p *Proxy) Hold(ctx context.Context, r HoldRequest) (HoldResult, error) {
+func (p *Proxy) Hold(ctx context.Context, r HoldRequest) (sum HoldResult, _ error) {
 	for _, l := range p.listeners {
 		switch {
-		case r.Action == CountReaders && l.Kind == Standby:
-			return HoldResult{Busy: len(l.holds.listSessions(targetKey{node: r.Candidate}))}, nil
-		case r.Action == CountReaders:
-		case l.Kind == Primary && r.Group == 0 || l.Kind == Worker && r.Group != 0:
-			return l.hold(ctx, r)
+		case l.Kind == Standby:
+			sum.Add(l.holdReaders(ctx, r))
+		case r.Action != CountReaders && (l.Kind == Primary) == (r.Group == 0):
+			result, err := l.hold(ctx, r)
+			if err != nil {
+				return result, err
+			}
+			sum.Add(result)
 		}
 	}
-	return HoldResult{}, nil
+	return sum, nil
 }
 
 func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, err error) {

@@ -58,9 +58,11 @@ type Target struct {
 	IsLastResort bool
 
 	Group fsm.GroupID
+	// Operation is the ID of the group's running switchover or restart. For the coordinator's readers, it is that of a
+	// worker group.
+	Operation string
 
 	// The following fields are set only for a primary.
-	Operation  string // the ID of the group's running switchover or restart
 	PromotedBy string // the ID of the switchover or restart that has promoted the server; empty after a failover
 	IsOpening  bool   // The server may still be read-only.
 	IsLocal    bool   // The server is on the proxy's own node.

@@ -59,7 +59,7 @@ func (h *Handover) Run(ctx context.Context) {
 		}
 	}
 	if h.PG != nil {
-		h.drainClients(ctx)
+		h.DrainClients(ctx)
 	}
 	if err := h.leaveSyncStandbys(ctx); err != nil {
 		e.Log.Info("shutting down while still a synchronous standby: commits may wait until the cluster detects that "+
@@ -68,9 +68,9 @@ func (h *Handover) Run(ctx context.Context) {
 	}
 }
 
-// drainClients lets the open transactions of this node's proxy and of its server finish, for up to pause_lock_timeout
+// DrainClients lets the open transactions of this node's proxy and of its server finish, for up to pause_lock_timeout
 // after the proxies have stopped admitting new ones.
-func (h *Handover) drainClients(ctx context.Context) {
+func (h *Handover) DrainClients(ctx context.Context) {
 	e := h.Env
 	isPrimary := e.IsPrimary(e.State())
 	if !isPrimary {

@@ -94,7 +94,10 @@ func (pl Planner) DescribeSessions(ctx context.Context, s *fsm.State, g fsm.Grou
 }
 
 func listMovingProxies(s *fsm.State, g fsm.Group) []fsm.Node {
-	return slices.DeleteFunc(s.ProxiesTo(g.ID), func(n fsm.Node) bool { return !n.Proxy.MovesSessions })
+	return slices.DeleteFunc(s.Servers(), func(n fsm.Node) bool {
+		// The coordinator's readers query the workers too.
+		return !n.Proxy.MovesSessions || !n.Proxy.RoutesTo(g.ID) && n.Proxy.StandbyAddress == ""
+	})
 }
 
 // prepareSessions makes all proxies read their idle sessions, and in a switchover log all sessions in to the candidate,

@@ -119,7 +119,11 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 	want.Joined = have.Joined
 	want.Report = have.Report
 	want.OriginalName = have.OriginalName
-	want.Tags.NoLoadBalance = want.Tags.NoLoadBalance || m.refusesReaders.Load()
+	if m.refusesReaders.Load() { // A removal may have set the other two tags.
+		want.Tags.NoLoadBalance = true
+		want.Tags.NoSync = want.Tags.NoSync || have.Tags.NoSync
+		want.Tags.NeverVoter = want.Tags.NeverVoter || have.Tags.NeverVoter
+	}
 	if isSameNode(have, want) {
 		return true
 	}

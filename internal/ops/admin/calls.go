@@ -128,6 +128,13 @@ var LocalParameters = rpc.Declare(rpc.Call[rpc.None, fsm.Parameters]{
 	Purpose: "read the parameters in the node's configuration file", Allowed: rpc.AdminLevel,
 })
 
+// DrainClients is the RPC that makes a node do for its clients what it does before a stop. The node then serves none
+// until its next start.
+var DrainClients = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
+	Name: "drain_clients", Timeout: longTimeout,
+	Purpose: "move a node's clients away before its removal", Allowed: rpc.AdminLevel,
+})
+
 // Snapshot is the RPC that returns the newest committed replicated state, including the hashes of secrets, in the
 // format of fsm.WriteSnapshot.
 var Snapshot = rpc.Declare(rpc.Call[rpc.None, json.RawMessage]{

@@ -248,6 +248,12 @@ func findOperations(g fsm.Group) (running, promotedBy string) {
 func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 	var out []proxy.Target
 	primary := s.Nodes[g.Lease.Holder].Report
+	var workerOperation string
+	for id, other := range s.Groups { // Only one operation at a time pauses clients.
+		if g.ID == 0 && id != 0 && other.Op.BlocksClients() {
+			workerOperation = other.Op.ID
+		}
+	}
 	for _, n := range s.Members(g.ID) {
 		hangs := n.Report.Conditions.Has(fsm.FaultDiskHangs, fsm.FaultStopped, fsm.FaultSessionsHang)
 		if n.Report.State == "" || n.Report.State == fsm.StateStopped || hangs {
@@ -264,7 +270,7 @@ func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 			(!s.IsPassive(n) || n.Site == ts.site)
 		out = append(out, proxy.Target{
 			Node: n.ID, Name: n.Name, Addr: n.Postgres, Group: g.ID, Draining: !fit,
-			IsLastResort: isPrimary || isExcluded,
+			IsLastResort: isPrimary || isExcluded, Operation: workerOperation,
 		})
 	}
 	return out

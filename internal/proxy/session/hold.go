@@ -48,6 +48,8 @@ type Hold struct {
 	Context context.Context
 	// ReadsAhead makes a session continue as soon as its state is saved for the operation. See Session.ReadAhead.
 	ReadsAhead bool
+	// OnlyPauses parks sessions whose server stays, so their state is not read.
+	OnlyPauses bool
 	// Detaches marks the hold of Session.Detach. With KeepsPosition, the session continues only on a server that has
 	// replayed all that its last one had.
 	Detaches, KeepsPosition bool
@@ -142,7 +144,7 @@ func (s *Session) ReadAhead(h *Hold) {
 
 // isInSwitchover reports whether the session is held, or was let go because of an obstacle. The caller holds s.mu.
 func (s *Session) isInSwitchover() bool {
-	return s.assignedHold != nil && s.assignedHold.Operation != ""
+	return s.assignedHold != nil && s.assignedHold.Operation != "" && !s.assignedHold.OnlyPauses
 }
 
 // tryPark returns the hold that has just parked the session, or nil.
@@ -161,6 +163,9 @@ func (s *Session) tryPark() *Hold {
 
 // parkUntilReleasedOrMoved returns when the session can continue, with the same server or with the next one.
 func (s *Session) parkUntilReleasedOrMoved(ctx context.Context, h *Hold, route Route) error {
+	if h.OnlyPauses {
+		return s.pause(h)
+	}
 	saved, err := s.probe(h)
 	if err == nil && h.Detaches {
 		err = s.closeBackend(h, saved)
@@ -188,6 +193,20 @@ func (s *Session) parkUntilReleasedOrMoved(ctx context.Context, h *Hold, route R
 		}
 	})
 	return nil
+}
+
+// pause keeps the client's messages waiting until the hold ends.
+func (s *Session) pause(h *Hold) error {
+	s.update(func() { s.phase = Parked })
+	err := s.awaitRelease(h)
+	s.update(func() {
+		s.phase = Running
+		if s.hold == h {
+			s.hold = nil
+			s.isHeld.Store(false)
+		}
+	})
+	return err
 }
 
 // mayBeShutdown reports whether the error of a server's connection may result from the server's shutdown.
