@@ -192,8 +192,7 @@ BEGIN
                 EXECUTE format('CREATE FOREIGN TABLE citus_standin.%I () SERVER %I', 'secondary_' || node.nodeid, node.server);
             END IF;
         END IF;
-        -- The proxy would take the whole keyword for a computed parameter, and would move no session.
-        SELECT string_agg(format('%s %I %L', CASE WHEN has.option_name IS NULL THEN 'ADD' ELSE 'S' || 'ET' END, o.keyword, o.value), ', ')
+        SELECT string_agg(format('%s %I %L', CASE WHEN has.option_name IS NULL THEN 'ADD' ELSE 'SET' END, o.keyword, o.value), ', ')
             INTO change
             FROM citus_standin.node_options(node.nodeid) o
             LEFT JOIN (SELECT x.* FROM pg_catalog.pg_foreign_server s, pg_options_to_table(s.srvoptions) x WHERE s.srvname = node.server) has

@@ -2,14 +2,19 @@ package e2e
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/config"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/transcript"
+	"matriarch/transport/pki"
 )
 
 // startExampleCluster starts the cluster that most pages of the guide show: db1 is the primary, db3 is the Raft leader,
@@ -81,7 +86,12 @@ func TestGuideOperations(t *testing.T) {
 		setNoFailover(false)
 	})
 
-	c.Run("clients", func(*testing.T) {
+	c.Run("clients", func(t *testing.T) {
+		ca, err := os.ReadFile(filepath.Join(c.Nodes[0].Dir, "pg/tls/ca.crt"))
+		require.NoError(t, err)
+		fingerprint, err := pki.Fingerprint(ca)
+		require.NoError(t, err)
+		hosts.Alias("sha256:FINGERPRINT", fingerprint)
 		page := hosts.Open("clients.md")
 		resetExampleRoles(c)
 		page.Optional(`\[::1\]|\^C`) // The host may have no IPv6, and another line may follow the Ctrl-C.

@@ -103,6 +103,7 @@ type scanner struct {
 
 	hasExecute     bool
 	hasPieceOfSet  bool // A string begins a SET without a whole name, so an EXECUTE may run it with any name.
+	hasBareSet     bool // A string has only the keyword, which may belong to an UPDATE or an ALTER anywhere.
 	hasBegunUpdate bool // A string has begun an UPDATE or an ALTER, and has left their SET to another string.
 	statement      statementPrefix
 }
@@ -119,7 +120,7 @@ func (s *scanner) scanAll() {
 	for s.readToken(); s.kind != endOfInput; {
 		s.scanToken()
 	}
-	s.hasComputedName = s.hasComputedName || s.hasExecute && s.hasPieceOfSet
+	s.hasComputedName = s.hasComputedName || s.hasExecute && (s.hasPieceOfSet || s.hasBareSet && !s.hasBegunUpdate)
 }
 
 // scanToken consumes at least one token.
@@ -159,7 +160,7 @@ func (s *scanner) scanToken() {
 func (s *scanner) scanQuotedText() {
 	continuesUpdate := s.hasBegunUpdate && s.statement.isAppending
 	lacksName := hasSetWithoutName(s.text, continuesUpdate)
-	isBareSet := bareSet.Match(s.text) && !continuesUpdate
+	isBareSet := bareSet.Match(s.text)
 	s.hasBegunUpdate = s.hasBegunUpdate || !s.statement.isMessage && endsInUpdate(s.text)
 	s.statement.isAppending = true
 	callsSetConfig := false // with a computed name
@@ -176,7 +177,8 @@ func (s *scanner) scanQuotedText() {
 	}
 	isExtended := s.statement.isFormatting || s.isAt("|", "+")
 	s.hasComputedName = s.hasComputedName || callsSetConfig || lacksName && isExtended
-	s.hasPieceOfSet = s.hasPieceOfSet || lacksName || isBareSet
+	s.hasPieceOfSet = s.hasPieceOfSet || lacksName && !isBareSet
+	s.hasBareSet = s.hasBareSet || isBareSet
 }
 
 // acceptConstantName records the next argument of a call as a name, and reports whether it is a string constant.
