@@ -35,6 +35,12 @@ x-environment: &environment
   MATRIARCH_DECLARATION_FILE: /etc/matriarch/config/declaration.yaml
   PGBACKREST_CONFIG: /etc/matriarch/config/pgbackrest.conf
 
+x-coordinator-environment: &coordinator-environment
+  <<: *environment
+  MATRIARCH_GROUP: "0"
+  MATRIARCH_CA_COPY_FILE: /etc/matriarch/ca/ca.crt
+
+x-ca-volume: &ca ca:/etc/matriarch/ca
 x-secrets-volume: &secrets secrets:/etc/matriarch/secrets:ro
 x-config-volume: &config ${CONFIG_DIR:-./config}:/etc/matriarch/config:ro,z
 x-backup-volume: &backup backup:/backup
@@ -48,10 +54,16 @@ services:
     volumes: ["secrets:/etc/matriarch/secrets"]
     healthcheck: {disable: true}
 
-  # The gateway keeps the host's ports open whichever node fails. It has no state and no secrets.
+  # The gateway keeps the host's ports open whichever node fails. It has no state and no secrets. It starts when a
+  # coordinator has published the CA. Clients on the host's loopback address may omit TLS, but they reach the container
+  # at another address, which needs --allow-plain-text.
   gateway:
     <<: *container
-    command: gateway --listen 0.0.0.0 --port 6432 --port 6433 --port 6434 --web-port 8008 coord-1 coord-2 coord-3
+    entrypoint: [sh, -c, 'trap exit TERM; until [ -s /ca/ca.crt ]; do sleep 0.2; done; exec "$$0" "$$@"', matriarch]
+    command: >-
+      gateway --ca /ca/ca.crt --allow-plain-text --listen 0.0.0.0 --port 6432 --port 6433 --port 6434 --web-port 8008
+      coord-1 coord-2 coord-3
+    volumes: ["ca:/ca:ro"]
     restart: unless-stopped
     healthcheck: {disable: true}
     ports:
@@ -62,20 +74,20 @@ services:
   coord-1:
     <<: *node
     hostname: coord-1
-    environment: {<<: *environment, MATRIARCH_GROUP: "0"}
-    volumes: ["coord-1:/var/lib/matriarch", *secrets, *config, *backup]
+    environment: *coordinator-environment
+    volumes: ["coord-1:/var/lib/matriarch", *secrets, *config, *backup, *ca]
 
   coord-2:
     <<: *node
     hostname: coord-2
-    environment: {<<: *environment, MATRIARCH_GROUP: "0"}
-    volumes: ["coord-2:/var/lib/matriarch", *secrets, *config, *backup]
+    environment: *coordinator-environment
+    volumes: ["coord-2:/var/lib/matriarch", *secrets, *config, *backup, *ca]
 
   coord-3:
     <<: *node
     hostname: coord-3
-    environment: {<<: *environment, MATRIARCH_GROUP: "0"}
-    volumes: ["coord-3:/var/lib/matriarch", *secrets, *config, *backup]
+    environment: *coordinator-environment
+    volumes: ["coord-3:/var/lib/matriarch", *secrets, *config, *backup, *ca]
 
   work1-1:
     <<: *node
@@ -102,6 +114,8 @@ services:
     volumes: ["work2-2:/var/lib/matriarch", *secrets, *config, *backup]
 
 volumes:
+  ca: # This volume is empty after 'down', so that the gateway never starts with the CA of a former cluster.
+    driver_opts: {type: tmpfs, device: tmpfs, o: "uid=999,gid=999"}
   secrets:
   backup:
   coord-1:

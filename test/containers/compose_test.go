@@ -47,6 +47,7 @@ func TestCompose(t *testing.T) {
 		if c.query(t, "127.0.0.1:6433", isWorkerPrimary) != "t" {
 			t.Error("port 6433 does not lead to a worker's primary")
 		}
+		runCommand(t, "psql", "-X", "postgres://app:"+c.password+"@"+c.primary+"/app?sslmode=disable", "-c", "SELECT")
 		r, err := http.Get("http://127.0.0.1:8008/ui/")
 		require.NoError(t, err, "the web page")
 		require.Equal(t, http.StatusOK, r.StatusCode, "the web page")
@@ -66,6 +67,13 @@ func TestCompose(t *testing.T) {
 	})
 
 	c.checkSwitchoversKeepSessions(t)
+
+	failures := c.runStep(t, "stopped primary of the coordinator", func(t *testing.T) {
+		node := c.findPrimary(t, 0)
+		runCommand(t, compose("stop", node)...)
+		runCommand(t, compose("start", node)...)
+	})
+	require.Empty(t, failures, "the client noticed the stop of its node")
 
 	c.runStep(t, "file modes changed by fsGroup", func(t *testing.T) {
 		const state = "/var/lib/matriarch/node"

@@ -145,6 +145,9 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 		jobs.Go(func() { file.forward(background, out) })
 	}
 	jobs.Go(func() { e.keepPermissions(background) })
+	if e.env.CACopyFile != "" {
+		jobs.Go(func() { e.keepCACopy(background) })
+	}
 	provisionCtx, endProvisioning := context.WithCancel(ctx)
 	defer endProvisioning()
 	e.startup.recordWait(provisionStep, errNotApplied)

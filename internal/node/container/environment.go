@@ -41,6 +41,7 @@ type Environment struct {
 	Migration    Login  // The password is empty if its file is missing, as in a cluster of version 0.2.0.
 	Declaration  string // the text of the file, which may be invalid
 	WALVolume    Volume // empty if the WAL is on the main volume
+	CACopyFile   string // empty if no gateway needs a copy of the CA's certificate
 	StopWait     time.Duration
 	DNSCacheTime time.Duration
 	LogLevel     string
@@ -82,6 +83,7 @@ func ParseEnvironment(environ []string, hostname string) (Environment, error) {
 		LogLevel:  v.readChoice("LOG_LEVEL", "info", "debug", "warn", "error"),
 		LogFormat: v.readChoice("LOG_FORMAT", "json", "text"),
 	}
+	e.CACopyFile = v.read("CA_COPY_FILE")
 	e.Host = v.findOwnHost(e.Name, e.Hosts)
 	e.Group = v.readGroup(e)
 	e.App, e.Migration = v.readLogins()
