@@ -356,7 +356,7 @@ func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 	var unread error
 	report, _, err := p.call(ctx, func(line string) {
 		if m := readError.FindStringSubmatch(line); m != nil && m[1] != codeFormat && m[1] != codeCipher {
-			unread = fmt.Errorf("a file could not be read (see 'pgbackrest --stanza=%s verify')", p.Name)
+			unread = p.explainUnchecked("a file could not be read")
 		} else if m := badFile.FindStringSubmatch(line); m != nil {
 			files = append(files, m[1])
 		}
@@ -365,7 +365,7 @@ func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 	files = slices.Compact(files) // A bundle is named once for each file in it.
 	unchecked := cmp.Or(err, unread)
 	if line := noInfo.Find(report); line != nil { // pgBackRest has then checked nothing else.
-		unchecked = fmt.Errorf("%s (see 'pgbackrest --stanza=%s verify')", line, p.Name)
+		unchecked = p.explainUnchecked(string(line))
 	}
 	var problems []string
 	for _, m := range badBackup.FindAllStringSubmatch(string(report), -1) {
@@ -397,11 +397,15 @@ func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 	return problems, wrapError(doing, unchecked)
 }
 
+// explainUnchecked adds the command that shows the cause. Without its log level, that command may print nothing.
+func (p pgBackRest) explainUnchecked(what string) error {
+	return fmt.Errorf("%s (see 'pgbackrest --stanza=%s --log-level-console=detail verify')", what, p.Name)
+}
+
 // confirmManifestDamage returns nil if a backup's manifest can be read, but not loaded. It returns an error otherwise.
 // "pgbackrest verify" calls a backup invalid after any failure to load the manifest, even after a brief outage.
 func (p pgBackRest) confirmManifestDamage(ctx context.Context, label string) error {
-	unread := fmt.Errorf("the manifest of backup %s could not be read (see 'pgbackrest --stanza=%s verify')",
-		label, p.Name)
+	unread := p.explainUnchecked("the manifest of backup " + label + " could not be read")
 	for _, file := range []string{"backup.manifest", "backup.manifest.copy"} {
 		_, code, err := p.call(ctx, nil, "--raw", "--ignore-missing", "repo-get", "backup/"+p.Name+"/"+label+"/"+file)
 		if err != nil && code != codeMissing {

@@ -103,8 +103,9 @@ func (l *listener) run(ctx context.Context) error {
 
 // serve handles one client connection and then closes it. overLimit means that the connection exceeds MaxConns.
 func (l *listener) serve(ctx context.Context, conn *net.TCPConn, overLimit bool) {
+	from := conn.RemoteAddr().(*net.TCPAddr).AddrPort()
 	v := &clientConn{
-		l: l, ctx: ctx, client: conn, stream: conn, clientAddr: conn.RemoteAddr().(*net.TCPAddr).AddrPort(),
+		l: l, ctx: ctx, client: conn, stream: conn, clientAddr: netip.AddrPortFrom(from.Addr().Unmap(), from.Port()),
 	}
 	defer CloseGracefully(conn)
 	defer l.recoverFromPanic()

@@ -74,6 +74,7 @@ func TestRunbooks(t *testing.T) {
 		}
 		receiver, err := cluster.Query[int](standby, "postgres", "SELECT pid FROM pg_stat_wal_receiver")
 		require.NoError(t, err)
+		setSettings(t, c, "unhealthy_after=10m") // Matriarch would otherwise end the lag by replacing the walreceiver.
 		sendSignal(t, receiver, syscall.SIGSTOP)
 		p.Exec("postgres", "SELECT pg_logical_emit_message(false, 'test', repeat('x', 9000000))")
 		c.Eventually("the metric triggers the alert", func() error { return checkAbove(lag(), 8<<20) })
@@ -86,6 +87,7 @@ func TestRunbooks(t *testing.T) {
 		o.runNext(standby, "disk-fsync", "reachability")
 		sendSignal(t, receiver, syscall.SIGCONT)
 		c.Eventually("the alert is resolved", func() error { return checkAbove(-lag(), -1<<20) })
+		setSettings(t, c, "unhealthy_after=5s")
 		c.WaitHealthy()
 	})
 

@@ -122,6 +122,7 @@ func findEarliestPointTime(s *fsm.State, listed []groupBackups) (earliest time.T
 var backupHeader = []string{"Backup", "Kind", "Ended", "Data", "Stored"}
 
 func (b groupBackups) render(w tty.Stream) {
+	isUnavailable := func(r fsm.Repository) bool { return r.Unavailable != "" }
 	switch {
 	case b.group.Retired:
 		w.Linef("Group %d cannot be restored: it is retired.", b.Group)
@@ -132,6 +133,8 @@ func (b groupBackups) render(w tty.Stream) {
 			render.Time(b.From), render.Time(b.To))
 	case b.From.IsZero() && len(b.Gaps) > 0:
 		w.Linef("%s cannot be restored to the present: it has no backup from after the missing WAL.", b.label.Title())
+	case b.From.IsZero() && slices.ContainsFunc(b.Repositories, isUnavailable):
+		w.Linef("%s cannot be restored while its repository cannot be read.", b.label.Title())
 	case b.From.IsZero() && len(b.Backups) > 0:
 		w.Linef("%s cannot be restored: it has no usable backup.", b.label.Title())
 	case b.From.IsZero():

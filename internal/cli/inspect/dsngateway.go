@@ -38,6 +38,12 @@ func buildGatewayConninfo(c *cli.Context, f *cmdutil.Factory, st view.Status) (p
 		return nil, message.Errorf("no node has a %s port that a gateway can use:"+
 			"\nHINT: set proxy.%[1]s.listen on the nodes", key)
 	}
+	for _, n := range st.State.Members(0) {
+		if findProxyAddress(c, n) == "" && !st.State.IsPassive(n) {
+			fmt.Fprintf(f.Err, "Warning: %s is not listed, because it has no such proxy port or has not started yet.\n",
+				n.Name)
+		}
+	}
 	conninfo := pgformat.Conninfo{
 		"host": "localhost", "port": port, "dbname": chooseDatabase(st.State, c.Args().First()),
 	}

@@ -43,6 +43,8 @@ func TestGatewayDSNHasNoOptions(t *testing.T) {
 	require.Equal(t, "dbname='app' host='localhost' port='6433'\n", dsn("").Out)
 	require.Equal(t, "postgresql://localhost:6433/app\n", dsn("--format uri").Out)
 	require.Equal(t, "jdbc:postgresql://localhost:6433/app\n", dsn("--format jdbc").Out)
+	f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Proxy = fsm.Proxy{} })
+	require.Contains(t, dsn("").Err, "Warning: coord-1 is not listed")
 	t.Setenv("PGSSLMODE", "require")
 	require.Equal(t, "postgresql://localhost:6433/app?sslmode=require\n", dsn("--format uri").Out)
 }
