@@ -136,7 +136,10 @@ func TestRunbooksForHosts(t *testing.T) {
 	followRunbook(c, "disk-full", func(t *testing.T, o *operator) {
 		movePrimaryTo(c, at)
 		disk.t = t
-		disk.fill(24)
+		c.Eventually("list names the full disk", func() error {
+			disk.fill(24) // The node makes room by removing old WAL, and the other program takes that room too.
+			return checkListOutput(t, at, "is full", true)
+		})
 		o.waitProblem("node-unhealthy")
 		o.runNext(small, disk.mountPoint)
 		disk.freeSpace()
