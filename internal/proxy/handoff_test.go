@@ -260,7 +260,8 @@ func TestHandoffIsRefused(t *testing.T) {
 			func(l *gatewayLab) { l.runAsSuperuser("ALTER ROLE app PASSWORD 'other'") }, "SQLSTATE 28P01",
 		},
 		"after a new default": {
-			func(l *gatewayLab) { l.runAsSuperuser("ALTER ROLE app SET work_mem = '9MB'") }, notMoved + "the parameters",
+			func(l *gatewayLab) { l.runAsSuperuser("ALTER ROLE app SET work_mem = '9MB'") },
+			notMoved + "the parameters",
 		},
 		"after a failover": {
 			func(l *gatewayLab) {

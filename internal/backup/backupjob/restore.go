@@ -292,25 +292,31 @@ func (jobs *Runner) restoreFromBackup(
 	defer jobs.trackRestoreProgress(&p, from, g.Archived.LSN, stepPrefix)()
 	jobs.Archiver.TakeMissedSegment()
 	if err := jobs.pg.Restorer.BuildCopy(ctx, p); err != nil {
-		name := jobs.Archiver.TakeMissedSegment()
-		short, isShort := errors.AsType[*rebuild.WALEndsEarlyError](err)
-		if !isShort {
-			short = &rebuild.WALEndsEarlyError{}
+		return cmp.Or(jobs.explainMissingWAL(ctx, t, s.Label(g.ID), err),
+			fmt.Errorf("%sbackup %s: %w", s.Label(g.ID).Prefix(), from.Label, err))
+	}
+	return nil
+}
+
+// explainMissingWAL returns a better error for a restore that has failed for want of a segment, and otherwise nil.
+func (jobs *Runner) explainMissingWAL(ctx context.Context, t backup.Tool, group fsm.GroupLabel, err error) error {
+	name := jobs.Archiver.TakeMissedSegment()
+	short, isShort := errors.AsType[*rebuild.WALEndsEarlyError](err)
+	if !isShort {
+		short = &rebuild.WALEndsEarlyError{}
+	}
+	if missing := cmp.Or(name, short.MissingSegment); missing != "" && ctx.Err() == nil {
+		if unreadable := backup.ExplainMissingSegment(ctx, t, missing); unreadable != nil {
+			return fmt.Errorf("%s%w", group.Prefix(), unreadable)
 		}
-		if missing := cmp.Or(name, short.MissingSegment); missing != "" && ctx.Err() == nil {
-			if unreadable := backup.ExplainMissingSegment(ctx, t, missing); unreadable != nil {
-				return fmt.Errorf("%s%w", s.Label(g.ID).Prefix(), unreadable)
-			}
+	}
+	if name != "" && ctx.Err() == nil {
+		before := "a target before this segment"
+		if !short.LatestTime.IsZero() {
+			before += " (the latest is " + short.LatestTime.Format(time.RFC3339Nano) + ")"
 		}
-		if name != "" && ctx.Err() == nil {
-			before := "a target before this segment"
-			if !short.LatestTime.IsZero() {
-				before += " (the latest is " + short.LatestTime.Format(time.RFC3339Nano) + ")"
-			}
-			return message.Errorf("WAL segment %s%s is missing from the archive:"+
-				"\nHINT: copy it back, or choose %s or a target after a later backup", name, s.Label(g.ID).Of(), before)
-		}
-		return fmt.Errorf("%sbackup %s: %w", s.Label(g.ID).Prefix(), from.Label, err)
+		return message.Errorf("WAL segment %s%s is missing from the archive:"+
+			"\nHINT: copy it back, or choose %s or a target after a later backup", name, group.Of(), before)
 	}
 	return nil
 }

@@ -84,17 +84,17 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	if !o.At.IsZero() {
 		when = ", at " + render.Time(o.At)
 	}
-	var sessions string
+	var sessions strings.Builder
 	for _, n := range plan.Servers {
 		if g := st.State.Groups[n.Group]; g.Lease.Holder == n.ID {
 			effect = describeClientPause(st.State, g, fsm.Restart, o.Force)
 			f.Ops.WarnOfUnloggedRestart(c.Context, st, g.ID)
 			if o.At.IsZero() {
-				sessions += f.Ops.DescribeSessionsToEnd(c.Context, st.State, g.ID)
+				sessions.WriteString(f.Ops.DescribeSessionsToEnd(c.Context, st.State, g.ID))
 			}
 		}
 	}
-	effect += sessions
+	effect += sessions.String()
 	order := strings.Join(plan.ServerNames(), ", then ")
 	if err := f.Ops.Confirm(fmt.Sprintf("PostgreSQL will restart on %s%s.\n%s", order, when, effect)); err != nil {
 		return err

@@ -21,7 +21,8 @@ func TestFailedSecondPhaseIsNoSuccess(t *testing.T) {
 	type messages = []pgproto3.Message
 	warning := &pgproto3.NoticeResponse{Routine: "FinishRemoteTransactionCommit"}
 	abandoned := &pgproto3.NoticeResponse{
-		Routine: "DefaultCitusNoticeReceiver", Message: "canceling wait for synchronous replication due to user request",
+		Routine: "DefaultCitusNoticeReceiver",
+		Message: "canceling wait for synchronous replication due to user request",
 	}
 	raised := &pgproto3.NoticeResponse{Routine: abandoned.Routine, Message: "the stock is low"}
 	begin, commit := complete("BEGIN"), complete("COMMIT")
