@@ -340,8 +340,8 @@ CREATE FUNCTION pg_catalog.get_all_active_transactions(OUT datid oid, OUT proces
     SELECT datid, pid, 0, false, coalesce(backend_xid::text::bigint, 0), xact_start, 0::bigint FROM pg_catalog.pg_stat_activity
 $$;
 
--- finish_prepared runs after a local commit, and commits the recorded transactions that this node prepared on other
--- nodes. It leaves unreachable nodes to recover_prepared_transactions.
+-- finish_prepared runs after a local commit, and commits the transactions that a shard move has prepared on other
+-- nodes. As in Citus, only recover_prepared_transactions handles unreachable nodes, and the records of other sessions.
 CREATE FUNCTION citus_standin.finish_prepared() RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     prepared record;
@@ -349,7 +349,8 @@ DECLARE
 BEGIN
     LOCK TABLE pg_catalog.pg_dist_transaction IN SHARE UPDATE EXCLUSIVE MODE;
     FOR prepared IN SELECT t.*, n.nodeid FROM pg_catalog.pg_dist_transaction t
-            JOIN pg_catalog.pg_dist_node n ON n.groupid = t.groupid AND n.noderole = 'primary' LOOP
+            JOIN pg_catalog.pg_dist_node n ON n.groupid = t.groupid AND n.noderole = 'primary'
+            WHERE t.outer_xid IS NOT NULL LOOP
         BEGIN
             PERFORM citus_standin.run(prepared.nodeid, format('COMMIT PREPARED %L', prepared.gid));
             DELETE FROM pg_catalog.pg_dist_transaction t WHERE t.gid = prepared.gid AND t.groupid = prepared.groupid;
