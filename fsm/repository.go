@@ -136,7 +136,8 @@ func limitCatalog(all []Backup, maxOldFull int) (listed []Backup) {
 		if remaining[b.Repo] <= maxBackups || b.Full && full[b.Repo] < maxOldFull {
 			listed = append(listed, b)
 		}
-		if remaining[b.Repo]--; b.Full {
+		remaining[b.Repo]--
+		if b.Full {
 			full[b.Repo]++
 		}
 	}

@@ -78,7 +78,8 @@ func (m *Monitor) openTestSession(ctx context.Context, flushesWAL bool, onConnec
 	if flushesWAL {
 		statement = writeSQL
 	}
-	if _, err = c.Exec(ctx, statement); err == nil {
+	_, err = c.Exec(ctx, statement)
+	if err == nil {
 		m.logins.readSuperusers(ctx, c)
 	}
 	return newHealthCheck(err, true)

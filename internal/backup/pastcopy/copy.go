@@ -59,14 +59,16 @@ type Access struct {
 
 // Run builds and starts the copy, calls onOpen, and deletes the copy when ctx ends. That end is no error.
 func (c *Copy) Run(ctx context.Context, onOpen func(Access) error) (err error) {
-	if c.source, err = planSource(c.State, c.Target); err != nil {
+	c.source, err = planSource(c.State, c.Target)
+	if err != nil {
 		return err
 	}
 	if strings.ContainsAny(c.Parent, ", '\"") { // Such a path is not valid in a list of socket directories.
 		return message.Errorf("the path %q contains a comma, a space or a quote:"+diskHint, c.Parent)
 	}
 	var remove func() error
-	if c.dir, remove, err = createDirectory(ctx, c.StateDir, c.Parent); err != nil {
+	c.dir, remove, err = createDirectory(ctx, c.StateDir, c.Parent)
+	if err != nil {
 		return err
 	}
 	defer func() {
@@ -80,7 +82,8 @@ func (c *Copy) Run(ctx context.Context, onOpen func(Access) error) (err error) {
 	}
 	c.archiveEnds = map[fsm.GroupID]fsm.LSN{}
 	for _, id := range slices.Sorted(maps.Keys(c.source.Parts)) { // A primary may change during the long restores.
-		if c.archiveEnds[id], err = c.archiveUpTo(ctx, id, c.Target.At); err != nil {
+		c.archiveEnds[id], err = c.archiveUpTo(ctx, id, c.Target.At)
+		if err != nil {
 			return err
 		}
 	}

@@ -44,7 +44,8 @@ func startRemover(ctx context.Context, record *os.File) (remove func() error, er
 	cmd := exec.CommandContext(context.WithoutCancel(ctx), "/bin/sh", "-c", script, record.Name())
 	cmd.Dir, cmd.ExtraFiles, cmd.SysProcAttr = "/", []*os.File{record}, &syscall.SysProcAttr{Setsid: true}
 	var alive io.Closer
-	if alive, err = cmd.StdinPipe(); err == nil {
+	alive, err = cmd.StdinPipe()
+	if err == nil {
 		err = cmd.Start()
 	}
 	return func() error {
@@ -119,7 +120,8 @@ func createDirectory(ctx context.Context, stateDir, parent string) (dir string, 
 		return "", nil, err
 	}
 	defer record.Close()
-	if remove, err = startRemover(ctx, record); err == nil { // An abandoned copy goes first.
+	remove, err = startRemover(ctx, record)
+	if err == nil { // An abandoned copy goes first.
 		err = remove()
 	}
 	dir = filepath.Join(parent, dirName)
@@ -133,7 +135,8 @@ func createDirectory(ctx context.Context, stateDir, parent string) (dir string, 
 		return "", nil, err
 	}
 	// Only a directory that this call has created may be recorded for deletion.
-	if err = os.Mkdir(dir, 0o700); err == nil {
+	err = os.Mkdir(dir, 0o700)
+	if err == nil {
 		_, err = record.WriteAt([]byte(dir), 0)
 		err = errors.Join(err, record.Sync(), os.Chmod(dir, 0o755)) //nolint:gosec // postgres must enter it.
 	}

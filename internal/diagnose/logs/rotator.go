@@ -154,9 +154,13 @@ func (r *Rotator) renumberCopies(path string, hasRoom bool) error {
 		isRecent := err == nil && time.Since(info.ModTime()) < recentAge
 		if n < keptCopies || isRecent && hasRoom && n < maxCopies {
 			err = os.Rename(name, fmt.Sprintf("%s.%d", path, n+1))
-		} else if err = os.Remove(name); err == nil && isRecent {
-			r.Log.Warn("deleted a copy of a log that was less than a day old", "file", name, "until", info.ModTime())
-			r.lastLoss.Store(&logLoss{path, time.Now()})
+		} else {
+			err = os.Remove(name)
+			if err == nil && isRecent {
+				r.Log.Warn("deleted a copy of a log that was less than a day old", "file", name,
+					"until", info.ModTime())
+				r.lastLoss.Store(&logLoss{path, time.Now()})
+			}
 		}
 		if err != nil {
 			return err
