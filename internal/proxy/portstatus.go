@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// statusInterval is the longest time between two statuses. It is shorter than the interval in which a gateway
+	// statusInterval is the longest time between two statuses. It is shorter than the half second in which a gateway
 	// expects one. All connections of a port get theirs at the same instant, so they share one wakeup.
-	statusInterval = 200 * time.Millisecond
+	statusInterval = 450 * time.Millisecond
 	// maxWatchers limits the connections that get the status. A gateway that is displaced connects again.
 	maxWatchers = 2000
 )

@@ -1,8 +1,8 @@
 // Package gateway offers a cluster's proxies on a port of an application's own host (decision 131). Only that host can
 // notice a lost node for every driver.
 //
-// Each node's proxy sends the gateway its status five times a second, and the gateway sends new connections to one node
-// that can serve them. It never decides which server is the primary.
+// Each node's proxy sends the gateway its status twice a second, and the gateway sends new connections to one node that
+// can serve them. It never decides which server is the primary.
 //
 // A verifying gateway knows the cluster's CA, and makes the TLS connections to the nodes itself (session.go). A proxy
 // can then hand a session off between two transactions, and the gateway takes it to another node. Without a CA, the

@@ -16,7 +16,8 @@ const (
 	// that the end of a network pause shows at once, and not after TCP's backoff.
 	probeInterval = 250 * time.Millisecond
 	probeTimeout  = 5 * time.Second
-	lateAnswer    = 2 * probeInterval
+	// A node sends its status at least once in answerIntervals. After lateAnswer, the probes begin.
+	answerIntervals, lateAnswer = 2, 3 * probeInterval
 	// lossWindow is the time within which two retransmissions show that a link loses packets.
 	lossWindow = 30 * time.Second
 
@@ -66,7 +67,8 @@ type node struct {
 	// or of its own network therefore counts against no node.
 	hostSilence, proxySilence, sinceMissedFailover time.Duration
 	sinceAnswer                                    time.Duration // Unlike the silences, this ignores sessions' bytes.
-	hasAnswered                                    bool          // A status has arrived since the last interval.
+
+	answeredIntervals int // the number of intervals that the last status still covers
 
 	answeredAt time.Time
 	lossTimes  [2]time.Time // of the last two statuses with HasRetransmitted, the older one first
@@ -127,7 +129,9 @@ func (n *node) recordAnswer(status proxy.PortStatus, failure problem) {
 	n.epoch = cmp.Or(status.Epoch, n.epoch)
 	n.toleratedSilence = cmp.Or(status.ToleratedSilence, n.toleratedSilence)
 	n.hostSilence, n.proxySilence, n.sinceAnswer = 0, 0, 0
-	n.hasAnswered = n.hasAnswered || failure == ""
+	if failure == "" {
+		n.answeredIntervals = answerIntervals
+	}
 	n.answeredAt = time.Now()
 	if status.HasRetransmitted {
 		n.lossTimes = [2]time.Time{n.lossTimes[1], n.answeredAt}

@@ -181,12 +181,12 @@ func (r *router) findCurrentStatus() proxy.PortStatus {
 
 // closeLostSessions ends a probeInterval, and closes the sessions of the nodes that are lost now.
 func (r *router) closeLostSessions(ctx context.Context) {
-	if !slices.ContainsFunc(r.nodes, func(n *node) bool { return n.hasAnswered }) {
+	if !slices.ContainsFunc(r.nodes, func(n *node) bool { return n.answeredIntervals > 0 }) {
 		return
 	}
 	current := r.findCurrentStatus()
 	for _, n := range r.nodes {
-		n.hasAnswered = false
+		n.answeredIntervals = max(0, n.answeredIntervals-1)
 		n.addInterval(current)
 		loss := n.findLoss()
 		if loss == "" {
