@@ -23,7 +23,7 @@ type Ownership struct {
 // only if the owner runs it. So the operator's superuser owns the coordinator's extension, as it would without
 // Matriarch. But those connections use the database's search_path. Where an ordinary role can change that path, or has
 // a function that may be on it, the owner is Matriarch's role, whose search_path is fixed. The right CREATE alone does
-// not count, because Citus lets such a role become a superuser whoever owns the extension.
+// not count, because Citus lets such a role become a superuser regardless of the extension's owner.
 func chooseOwner(g fsm.GroupID, actual map[fsm.GroupID]Actual) string {
 	if g != 0 {
 		return ""

@@ -93,7 +93,7 @@ func (t *trust) follow(nodes []*node) {
 	}
 }
 
-// buildConfigForClients returns a TLS configuration for the drivers that insist on TLS by default. Nobody can verify
+// buildConfigForClients returns a TLS configuration for the drivers that insist on TLS by default. No client can verify
 // its certificate, which exists only in this process.
 func buildConfigForClients() (*tls.Config, error) {
 	const name = "gateway"

@@ -29,7 +29,7 @@ const (
 	// queryCheckPause is how long a port's queries are not withheld after one has waited in vain.
 	queryCheckPause = time.Minute
 
-	// abandonedWaitText begins PostgreSQL's warning. Citus relays it with nothing else that tells it from a RAISE.
+	// abandonedWaitText begins PostgreSQL's warning. Once Citus has relayed it, it looks like any RAISE.
 	abandonedWaitText = "canceling wait for synchronous replication"
 
 	stateResolutionUnknown = "08007"
