@@ -3,8 +3,9 @@ package citus
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
@@ -96,29 +97,39 @@ func nodeStatus(g fsm.GroupID, at plan.Addr, seen map[fsm.GroupID]plan.Actual, e
 	return n
 }
 
+// MaxConcurrentReads is the number of databases that one request may read at a time. Each of them takes a connection on
+// every primary, so the number is below otherConnections.
+const MaxConcurrentReads = 16
+
 // Status reads the Citus metadata of every database on every primary, and compares it with wants. It uses new sessions
 // and changes nothing, so any node may call it.
 func (adm *Admin) Status(ctx context.Context, wants []plan.Wanted) []DatabaseStatus {
 	out := make([]DatabaseStatus, len(wants))
-	var wg sync.WaitGroup
+	var reads errgroup.Group
+	reads.SetLimit(MaxConcurrentReads)
 	for i, want := range wants {
-		wg.Go(func() { out[i] = adm.statusOf(ctx, want) })
+		reads.Go(func() error {
+			out[i] = adm.statusOf(ctx, want)
+			return nil
+		})
 	}
-	wg.Wait()
+	_ = reads.Wait() // Each status contains its own errors.
 	return out
 }
 
 func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus {
 	want.Recover = false
-	seen, failed := adm.Dialer.ObserveAll(ctx, want, adm.observeWithRetry)
+	pool := &Pool{Dialer: adm.Dialer, sessions: map[plan.Endpoint]*metadata.Session{}}
+	defer pool.Close()
+	seen, failed := adm.Dialer.ObserveAll(ctx, want, pool.observeWithRetry)
 	d := DatabaseStatus{Database: want.Database, Waits: plan.Waits(want, seen)}
 	d.Prepared = adm.listOldPrepared(want, seen)
 	d.AwaitingStandbys = plan.ListAwaitingStandbys(want, seen[0])
-	refused, _ := adm.findRefusedRoles(ctx, want, seen, adm.Dialer.DialOnce) // A failed server is reported anyway.
-	orphans := adm.findOrphanedShards(ctx, want, seen, adm.Dialer.DialOnce)
+	refused, _ := adm.findRefusedRoles(ctx, want, seen, pool.borrowSession) // A failed server is reported anyway.
+	orphans := adm.findOrphanedShards(ctx, want, seen, pool.borrowSession)
 	d.Problems = slices.Concat(plan.Problems(want, seen), orphans, refused)
 	if len(d.Waits) > 0 {
-		d.Waits = append(d.Waits, metadata.FindMetadataLockers(ctx, want, seen, adm.Dialer.DialOnce)...)
+		d.Waits = append(d.Waits, metadata.FindMetadataLockers(ctx, want, seen, pool.borrowSession)...)
 	}
 	for _, s := range plan.Diff(want, seen) {
 		d.Differences = append(d.Differences, s.Difference())
@@ -152,13 +163,20 @@ func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus
 	return d
 }
 
-// observeWithRetry reads a server's state and Citus metadata through a new session. It tries a second time if the
-// session is terminated, because a switchover terminates read-only sessions that block it.
-func (adm *Admin) observeWithRetry(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
-	a, err := adm.Dialer.ObserveOnce(ctx, 0, at)
+// observeWithRetry reads a server's state and Citus metadata. It tries a second time if the session is terminated,
+// because a switchover terminates read-only sessions that block it.
+func (p *Pool) observeWithRetry(ctx context.Context, _ fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
+	observe := func() (plan.Actual, error) {
+		s, err := p.session(ctx, at)
+		if err != nil {
+			return plan.Actual{}, err
+		}
+		return p.Dialer.ObserveWithPackage(ctx, s)
+	}
+	a, err := observe()
 	const ended = "57P01"
 	if pgxutil.State(err) == ended {
-		return adm.Dialer.ObserveOnce(ctx, 0, at)
+		return observe()
 	}
 	return a, err
 }

@@ -2,6 +2,7 @@ package citus_test
 
 import (
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -101,4 +102,22 @@ func TestOldPreparedTransactionsAreReported(t *testing.T) {
 	if all := plan.MergePrepared(st[0].Prepared, st[1].Prepared); len(all) != 2 {
 		t.Errorf("the status has %v", all)
 	}
+}
+
+// TestStatusLogsInOnce counts logins, because a status of many databases must not take the servers' CPU time from the
+// clients and the repairs.
+func TestStatusLogsInOnce(t *testing.T) {
+	t.Parallel()
+	f := citustest.NewCluster(t, 1)
+	var logins atomic.Int32
+	cfg := citustest.Credentials
+	cfg.Password = func() string {
+		logins.Add(1)
+		return citustest.Credentials.Password()
+	}
+	pool := citus.NewPool(cfg)
+	pool.Dialer.TimeoutFactor = f.Pool.Dialer.TimeoutFactor
+	status := pool.Admin.Status(t.Context(), []plan.Wanted{f.Want()})
+	require.True(t, status[0].InSync(), "%+v", status)
+	require.EqualValues(t, len(f.Want().Primaries), logins.Load())
 }

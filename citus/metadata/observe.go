@@ -252,13 +252,18 @@ func (d *Dialer) ObserveOnce(ctx context.Context, term uint64, at plan.Endpoint)
 		return plan.Actual{}, err
 	}
 	defer pgxutil.Close(c)
-	a, err := d.ObserveSession(ctx, &Session{Conn: c})
+	return d.ObserveWithPackage(ctx, &Session{Conn: c})
+}
+
+// ObserveWithPackage is ObserveSession, and also reads the version of the Citus package on the server's host.
+func (d *Dialer) ObserveWithPackage(ctx context.Context, s *Session) (plan.Actual, error) {
+	a, err := d.ObserveSession(ctx, s)
 	if err != nil {
 		return a, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.Scale(ObserveTimeout))
 	defer cancel()
 	const available = "SELECT coalesce((SELECT default_version FROM pg_available_extensions WHERE name = 'citus'), '')"
-	err = c.QueryRow(ctx, available).Scan(&a.Package)
+	err = s.QueryRow(ctx, available).Scan(&a.Package)
 	return a, Wrap(err, "reading the version of the Citus package")
 }

@@ -12,6 +12,7 @@ import (
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // MetadataReport is the result of one check of the Citus metadata.
@@ -40,8 +41,9 @@ const (
 	metadataRetryDelay = 250 * time.Millisecond
 	// metadataRetryWindow is for how long after a change of primary a failed check of the metadata is repeated quickly.
 	metadataRetryWindow = 30 * time.Second
-	metadataTimeout     = 20 * time.Second
-	everyGroup          = fsm.GroupID(-1) // everyGroup matches no group, so TakeOver skips none.
+	// metadataTimeout limits the check of one database. A round that has lasted so long begins no further check.
+	metadataTimeout = 20 * time.Second
+	everyGroup      = fsm.GroupID(-1) // everyGroup matches no group, so TakeOver skips none.
 )
 
 // maintainMetadata reconciles the Citus metadata until ctx ends. It does so at once when a group's new primary begins
@@ -69,9 +71,8 @@ func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 		if !s.Cluster.Settings.Citus {
 			continue
 		}
-		rctx, cancel := context.WithTimeout(ctx, metadataTimeout)
 		if !tookOver {
-			l.endEarlierSessions(rctx, lead.Term(), s)
+			l.endEarlierSessions(ctx, lead.Term(), s)
 			tookOver = true
 		}
 		var wants []plan.Wanted
@@ -82,11 +83,10 @@ func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 		reconcile := func(ctx context.Context) (MetadataReport, error) {
 			return l.reconcileMetadata(ctx, lead, &schedule, wants)
 		}
-		rep, err := l.reconcileUntilPrimaryChanges(rctx, lead, published, reconcile)
+		rep, err := l.reconcileUntilPrimaryChanges(ctx, lead, published, reconcile)
 		if err != nil && wants != nil {
 			published = nil
 		}
-		cancel()
 		if errors.Is(err, errPrimaryChanging) {
 			l.prewriteNewPrimary(ctx, lead)
 			next = time.Now()
@@ -148,6 +148,8 @@ func (l *Leader) reconcileUntilPrimaryChanges(
 // locks that pause clients, which would block the first check of the metadata. Servers that do not answer are skipped;
 // a timeout ends the sessions there.
 func (l *Leader) endEarlierSessions(ctx context.Context, term uint64, s *fsm.State) {
+	ctx, cancel := context.WithTimeout(ctx, metadataTimeout)
+	defer cancel()
 	ws, err := plan.WantAll(s)
 	if err == nil {
 		err = pause.TakeOver(ctx, l.cfg.Citus, term, ws, everyGroup)
@@ -165,6 +167,8 @@ func (l *Leader) reconcileMetadata(
 ) (MetadataReport, error) {
 	out := MetadataReport{At: time.Now(), Synced: true}
 	if len(moved) > 1 { // For a single database, Reconcile is as fast.
+		ctx, cancel := context.WithTimeout(ctx, metadataTimeout)
+		defer cancel()
 		if err := l.cfg.Citus.PublishAddresses(ctx, lead.Term(), moved); err != nil {
 			return out, err
 		}
@@ -173,16 +177,22 @@ func (l *Leader) reconcileMetadata(
 	_, _ = l.updateSchedule(lead, schedule) // The first database that is due reports an error.
 	schedule.advance(databases)
 	var errs []error
+	var postponed []string
 	for _, db := range databases {
 		rep, isSettled := schedule.settled[db]
-		if !isSettled {
+		if !isSettled && time.Since(out.At) > metadataTimeout {
+			postponed = append(postponed, db)
+			rep.Database = db
+		} else if !isSettled {
 			want, err := l.updateSchedule(lead, schedule)
 			if err != nil {
 				errs = append(errs, err)
 				break
 			}
 			want.Database = db
+			ctx, cancel := context.WithTimeout(ctx, metadataTimeout)
 			rep, err = l.cfg.Citus.Reconcile(ctx, lead.Term(), want)
+			cancel()
 			if errors.Is(err, citus.ErrPaused) {
 				return out, err
 			}
@@ -197,6 +207,9 @@ func (l *Leader) reconcileMetadata(
 		out.Prepared = plan.MergePrepared(out.Prepared, rep.Prepared)
 		out.Synced = out.Synced && rep.Synced
 		out.Rows = append(out.Rows, rep)
+	}
+	if len(postponed) > 0 {
+		errs = append(errs, fmt.Errorf("slow work in other databases delays the check of %s", message.List(postponed)))
 	}
 	if err := errors.Join(errs...); err != nil {
 		out.Error, out.Synced = err.Error(), false

@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/citusops"
@@ -23,6 +24,7 @@ func (adm *Admin) readShared(
 	ctx context.Context, ws []plan.Wanted, kind string, read func(context.Context, plan.Wanted) citusops.Answer,
 ) ([]citusops.Answer, error) {
 	var g errgroup.Group
+	g.SetLimit(citus.MaxConcurrentReads)
 	answers := make([]citusops.Answer, len(ws))
 	for i, w := range ws {
 		g.Go(func() (err error) {
