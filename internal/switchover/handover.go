@@ -77,7 +77,7 @@ func (h *Handover) DrainClients(ctx context.Context) {
 		h.RefuseReaders()
 	}
 	limit := getDrainLimit(e.State())
-	e.Log.Info("the node is stopping: waiting for its clients' transactions", "limit", fsm.FormatDuration(limit))
+	e.Log.Info("waiting for the transactions of the node's clients", "limit", fsm.FormatDuration(limit))
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	ctx, stopWatching := poll.While(ctx, func() bool { // A primary needs the rest of its lease for a clean shutdown.

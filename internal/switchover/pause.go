@@ -144,14 +144,15 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 				err)
 		}
 	}()
-	return clientPause{h, pl.Env}, nil
+	return clientPause{h, pl.Env, g.ID != 0 && g.Op.Kind == fsm.Switchover}, nil
 }
 
 // clientPause holds the locks that keep Citus clients waiting during a switchover or restart. It implements
 // leader.Pause.
 type clientPause struct {
 	*pause.Pause
-	env *env.Env
+	env         *env.Env
+	movesWorker bool // The operation changes a worker's address in pg_dist_node.
 }
 
 // Resume updates pg_dist_node to match s, and lets the paused clients continue.
@@ -165,6 +166,9 @@ func (h clientPause) Resume(ctx context.Context, s *fsm.State) error {
 	h.env.Log.Info("resumed the queries that were paused for a switchover or restart",
 		"lock_time", fsm.FormatDuration(t.Lock), "stage_time", fsm.FormatDuration(t.Rows), "commit_time",
 		fsm.FormatDuration(t.Write), "paused_for", fsm.FormatDuration(t.Held))
+	if err == nil && h.movesWorker {
+		awaitReadersReplay(ctx, h.env, s)
+	}
 	return err
 }
 

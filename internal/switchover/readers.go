@@ -3,6 +3,7 @@ package switchover
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"matriarch/fsm"
@@ -43,4 +44,24 @@ func AwaitReadersLeft(ctx context.Context, e *env.Env, server fsm.NodeID) {
 		isSettled := s.Groups[group].Lease.Holder == server || time.Since(lastBusy) >= readersQuietTime
 		return len(nodes) == 0 || readers.Busy == 0 && isSettled, nil
 	})
+}
+
+// readersReplayLimit is how long paused readers wait for a standby that is slow to replay.
+const readersReplayLimit = 2 * time.Second
+
+// awaitReadersReplay waits until the coordinator's standbys have replayed the WAL that they have received. After a
+// worker's switchover, their readers would otherwise query the former primary.
+func awaitReadersReplay(ctx context.Context, e *env.Env, s *fsm.State) {
+	if !slices.ContainsFunc(s.Servers(), func(n fsm.Node) bool { return n.Proxy.StandbyAddress != "" }) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, readersReplayLimit)
+	defer cancel()
+	var calls sync.WaitGroup
+	for _, n := range s.Members(0) {
+		if n.Report.StreamsIn(s.Groups[0].Epoch) && n.Report.Delay == "" && !s.EffectiveTags(n).NoLoadBalance {
+			calls.Go(func() { _, _ = WaitReplay.Send(ctx, e.Router, n, 0) }) // The readers continue in any case.
+		}
+	}
+	calls.Wait()
 }
