@@ -24,18 +24,20 @@ func (r *Runner) FetchProxyReports(ctx context.Context, s *fsm.State, q proxy.Se
 	if !slices.ContainsFunc(nodes, func(n fsm.Node) bool { return n.Proxy.MovesSessions }) {
 		return nil
 	}
-	return queryNodes(nodes, func(n fsm.Node) ProxyReport {
-		report := ProxyReport{Node: n.Name, MovesSessions: n.Proxy.MovesSessions}
-		if !report.MovesSessions {
-			return report
-		}
-		var err error
-		report.HoldResult, err = proxy.ListUnmovable.Send(ctx, r.Client, n, q)
-		if err != nil {
-			report.Error = err.Error()
-		}
+	return queryNodes(nodes, func(n fsm.Node) ProxyReport { return r.fetchProxyReport(ctx, n, q) })
+}
+
+func (r *Runner) fetchProxyReport(ctx context.Context, n fsm.Node, q proxy.SessionQuery) ProxyReport {
+	report := ProxyReport{Node: n.Name, MovesSessions: n.Proxy.MovesSessions}
+	if !report.MovesSessions {
 		return report
-	})
+	}
+	var err error
+	report.HoldResult, err = proxy.ListUnmovable.Send(ctx, r.Client, n, q)
+	if err != nil {
+		report.Error = err.Error()
+	}
+	return report
 }
 
 // DescribeSessionsToEnd returns a line for each session that a switchover or restart of the group would end now. Every

@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/ops/admin"
+	"matriarch/internal/proxy"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/message"
 	"matriarch/internal/view"
@@ -222,13 +223,37 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	if isEssentialVoter(st, n.ID) {
 		return Refusef("the Raft voters have changed, and %s is now needed as one:\nHINT: repeat the command", n.Name)
 	}
+	remove := fsm.NodeRemove{Node: n.ID, ExpectedRemovedCount: new(len(st.State.Removed))}
+	if err := AsError(st.State.Simulate(st.At, remove)); err != nil { // The drain cannot be undone.
+		return err
+	}
 	isDrained := p.drainClients(ctx, st)
 	r.recordRequest(ctx, fsm.RecordRequest{What: fsm.AuditNodeRemoval, Subject: n.Name})
-	err = r.Submit(ctx, fsm.NodeRemove{Node: n.ID, ExpectedRemovedCount: new(len(st.State.Removed))})
+	err = r.Submit(ctx, remove)
 	if err != nil && isDrained {
 		r.Notifyf("%s serves no clients any more: to keep it, run 'systemctl restart matriarch' there", n.Name)
 	}
 	return err
+}
+
+// DescribeSessionsToEnd returns a line for each session that the removal would end now. Every line begins with a
+// newline.
+func (p *RemovalPlan) DescribeSessionsToEnd(ctx context.Context, st view.Status) string {
+	if _, isSilent := st.Silence(p.node.ID); isSilent || !p.node.Proxy.MovesSessions {
+		return ""
+	}
+	all, err := proxy.ListSessions.Send(ctx, p.r.Client, p.node, rpc.None{})
+	if err != nil || len(all.Sessions) == 0 { // A proxy that does not answer has no sessions that work.
+		return ""
+	}
+	var reports []ProxyReport
+	for _, g := range st.State.GroupIDs() {
+		if p.node.Proxy.RoutesTo(g) {
+			reports = append(reports, p.r.fetchProxyReport(ctx, p.node, proxy.SessionQuery{Group: g}))
+		}
+	}
+	return fmt.Sprintf("\nWould end: those of the %d sessions through %s that use no gateway with --ca",
+		len(all.Sessions)+all.Unlisted, p.node.Name) + DescribeUnmovableSessions("Would end", reports)
 }
 
 // drainClients moves the sessions away from a running node, and reports whether it has tried that. The removal does not

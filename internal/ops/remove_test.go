@@ -15,6 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/ops/admin"
+	"matriarch/internal/proxy"
 	"matriarch/internal/view"
 	"matriarch/test/harness/rpctest"
 	"matriarch/test/harness/viewtest"
@@ -27,6 +28,7 @@ type votersClient struct {
 	dead      fsm.NodeID
 	cutOff    fsm.NodeID // This node answers, but knows no Raft leader.
 	submitted []fsm.Command
+	isDrained bool
 }
 
 func (c *votersClient) Cluster(context.Context) (view.Status, error) { return c.status, nil }
@@ -45,6 +47,13 @@ func (c *votersClient) Send(_ context.Context, to fsm.Node, m *rpc.Method, req, 
 	switch m.Name {
 	case admin.CheckDataDir.Name, admin.CheckPermission.Name, admin.CheckCommand.Name, agent.Reinit.Name:
 		return nil
+	case admin.DrainClients.Name:
+		c.isDrained = true
+		return nil
+	case proxy.ListSessions.Name:
+		return rpctest.Answer(resp, proxy.SessionList{Sessions: make([]proxy.SessionInfo, 2)}, nil)
+	case proxy.ListUnmovable.Name:
+		return rpctest.Answer(resp, proxy.HoldResult{Unmovable: make([]proxy.UnmovableSession, 1)}, nil)
 	}
 	switch to.ID {
 	case c.dead:
@@ -176,4 +185,31 @@ func TestRemovalFromFourVotersWithOneJustDead(t *testing.T) {
 			}
 		}
 	})
+}
+
+// newRemovalWithProxy returns the removal of a synchronous standby that is no Raft voter, and whose proxy has sessions.
+func newRemovalWithProxy() (*RemovalPlan, *votersClient) {
+	st := viewtest.Status(viewtest.Coord1)
+	st.Raft.Suffrage = map[fsm.NodeID]fsm.Suffrage{viewtest.Coord1: fsm.Voter}
+	n := st.State.Nodes[viewtest.Coord2]
+	n.Proxy = fsm.Proxy{RoutesToCoordinator: true, MovesSessions: true}
+	st.State.Nodes[n.ID] = n
+	client := &votersClient{status: st}
+	return &RemovalPlan{&Runner{Client: client}, n}, client
+}
+
+func TestRefusedRemovalDrainsNoClients(t *testing.T) {
+	plan, client := newRemovalWithProxy()
+	g := client.status.State.Groups[0]
+	g.Lease = fsm.Lease{}
+	client.status.State.Groups[0] = g
+	require.ErrorContains(t, plan.Run(t.Context()), "is a synchronous standby")
+	require.False(t, client.isDrained)
+}
+
+func TestRemovalListsSessions(t *testing.T) {
+	plan, client := newRemovalWithProxy()
+	text := plan.DescribeSessionsToEnd(t.Context(), client.status)
+	require.Contains(t, text, "\nWould end: those of the 2 sessions through ")
+	require.Contains(t, text, "\nWould end: process 0 ")
 }

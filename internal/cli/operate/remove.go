@@ -51,7 +51,7 @@ func removeNode(ctx context.Context, f *cmdutil.Factory, name string) error {
 		}
 		plan, err := f.Ops.PlanRemoval(ctx, st, n)
 		if err == nil {
-			err = f.Confirm(n.Name, removalQuestion(st.State, n))
+			err = f.Confirm(n.Name, removalQuestion(st.State, n)+plan.DescribeSessionsToEnd(ctx, st))
 		}
 		if err == nil {
 			err = plan.Run(f.CancelOnInterrupt(ctx))
