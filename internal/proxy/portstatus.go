@@ -76,6 +76,7 @@ func (v *clientConn) reportStatus(isVerified bool) error {
 	}
 	encoder, retransmissions := json.NewEncoder(out), uint32(0)
 	for {
+		changed := l.balancer.awaitChange() // A change during the write must not wait for the next interval.
 		status := l.readStatus(int(l.count.open.Load()) >= l.MaxConns || l.clients.isFull(address))
 		if isVerified {
 			status.CAKeys = cmp.Or(l.moveSource.Certificates(v.ctx), new(Certificates)).caKeys
@@ -93,7 +94,7 @@ func (v *clientConn) reportStatus(isVerified bool) error {
 		select {
 		case <-stopping:
 		case <-time.After(poll.UntilMultiple(statusInterval)):
-		case <-l.balancer.awaitChange():
+		case <-changed:
 		}
 		if !l.isAccepting.Load() {
 			return nil

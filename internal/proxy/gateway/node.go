@@ -16,10 +16,12 @@ const (
 	// that the end of a network pause shows at once, and not after TCP's backoff.
 	probeInterval = 250 * time.Millisecond
 	probeTimeout  = 5 * time.Second
-	// A node sends its status at least once in answerIntervals. After lateAnswer, the probes begin.
-	answerIntervals, lateAnswer = 2, 3 * probeInterval
+	// answerIntervals is the number of probeIntervals within which a node sends its next status.
+	answerIntervals = 2
+	// lateAnswer is the time without a status after which the probes begin.
+	lateAnswer = 3 * probeInterval
 	// lossWindow is the time within which two retransmissions show that a link loses packets.
-	lossWindow = 30 * time.Second
+	lossWindow = time.Minute
 
 	// slowAnswer is the time without an answer after which a node gets no new connections.
 	slowAnswer = time.Second
