@@ -102,6 +102,7 @@ func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
 		delete(p.ownerChecks, at.Database)
 		delete(p.absences, at.Database)
 		delete(p.activations, at.Database)
+		delete(p.awaitsPasswords, at.Database)
 		for key, t := range p.tasks {
 			if key.database == at.Database {
 				t.cancel()

@@ -111,15 +111,24 @@ func (r *round) copyPasswordsToWorkers(ctx context.Context) {
 	}
 }
 
-// copyPasswordsFromOtherDatabases gives the coordinator's new database the passwords of its other databases, in the
-// order of their names.
-func (r *round) copyPasswordsFromOtherDatabases(ctx context.Context) (err error) {
+// copyPasswordsToNewDatabase gives the coordinator's new database the passwords of its other databases, in the order of
+// their names. After an error, the next round tries again.
+func (r *round) copyPasswordsToNewDatabase(ctx context.Context) (err error) {
 	to := r.want.PrimaryEndpoints()[0]
+	if !r.awaitsPasswords[to.Database] {
+		return nil
+	}
 	for _, database := range slices.Sorted(maps.Keys(r.published)) {
-		if database != to.Database {
-			err = errors.Join(err, r.copyPasswords(ctx, plan.Endpoint{Addr: to.Addr, Database: database}, to))
+		if database == to.Database {
+			continue
+		}
+		const noDatabase, noTable = "3D000", "42P01" // That database is not prepared yet, or was dropped.
+		copyErr := r.copyPasswords(ctx, plan.Endpoint{Addr: to.Addr, Database: database}, to)
+		if code := pgxutil.State(copyErr); code != noDatabase && code != noTable {
+			err = errors.Join(err, copyErr)
 		}
 	}
+	r.awaitsPasswords[to.Database] = err != nil
 	return err
 }
 

@@ -43,6 +43,13 @@ func TestPasswordsReachAllGroupsAndDatabases(t *testing.T) {
 	require.NoError(t, f.Pool.Admin.SetPassword(t.Context(), f.Want(), "shop", password))
 	expectStored(true)
 
+	interrupted, cancel := context.WithCancel(t.Context())
+	cancel()
+	unprepared := f.Want()
+	unprepared.Database = "unprepared" // The new database must not wait for this one's passwords.
+	_, err := f.Pool.Reconcile(interrupted, f.Term, unprepared)
+	require.ErrorIs(t, err, context.Canceled)
+
 	f.Servers[2], f.ExtraDatabases = citustest.NewServer(t).Create(), []string{"second"}
 	if !f.Servers[0].Real {
 		f.Servers[2].Exec("postgres", "CREATE ROLE shop")

@@ -36,7 +36,8 @@ type Pool struct {
 	sessionsMu  sync.Mutex // guards sessions among the goroutines of a round, and against Interrupt
 	sessions    map[plan.Endpoint]*metadata.Session
 
-	knownPrimaries map[fsm.GroupID]plan.Primary // those that commitInherited has seen last
+	awaitsPasswords map[string]bool              // by database: it is new, and does not have the other databases' passwords yet
+	knownPrimaries  map[fsm.GroupID]plan.Primary // those that commitInherited has seen last
 
 	// BeforeRecovery is a hook for tests. It runs after the primaries are verified and before prepared transactions are
 	// recovered.
@@ -60,7 +61,7 @@ func NewPool(cfg metadata.Config) *Pool {
 		published: map[string]string{}, absences: plan.Absences{}, jobChecks: map[string]jobCheck{},
 		ownerChecks: map[string]ownerCheck{}, OwnerCheckInterval: time.Minute,
 		tasks: map[taskKey]*task{}, activations: map[string]activation{},
-		knownPrimaries: map[fsm.GroupID]plan.Primary{},
+		knownPrimaries: map[fsm.GroupID]plan.Primary{}, awaitsPasswords: map[string]bool{},
 	}
 }
 

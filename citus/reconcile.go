@@ -109,6 +109,7 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 		p.activations[want.Database] = last
 		return last.report, last.roundErr
 	}
+	r.errs = append(r.errs, r.copyPasswordsToNewDatabase(ctx))
 	r.copyPasswordsToWorkers(ctx)
 	orphans := r.Admin.findOrphanedShards(ctx, r.want, r.seen, r.borrowSession)
 	r.report.Problems = slices.Concat(r.report.Problems, orphans, r.checkOwners(ctx, havePrimariesChanged))
@@ -297,7 +298,7 @@ func (r *round) createExtension(ctx context.Context, s plan.CreateExtension) err
 	}
 	err := r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database, locale, s.NewOwner)
 	if err == nil && s.Group == 0 && r.seen[0].Extension == "" {
-		return r.copyPasswordsFromOtherDatabases(ctx)
+		r.awaitsPasswords[r.want.Database] = true
 	}
 	return err
 }
