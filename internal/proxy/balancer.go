@@ -45,6 +45,7 @@ type assignment struct {
 	listedAt      time.Time
 	balancer      *balancer
 	passesThrough atomic.Bool  // The proxy only copies the session's bytes, so the session cannot move.
+	hasGateway    atomic.Bool  // A gateway ends the session after a failover.
 	describe      atomic.Value // a func() SessionInfo, once the session is attached
 }
 
@@ -56,7 +57,7 @@ func newBalancer() *balancer {
 }
 
 // setTargets replaces the list of targets, and cancels the sessions of targets that are no longer listed. It returns
-// the number of cancelled sessions for each such target.
+// the number of cancelled sessions for each such target. It also applies Target.MayBeReplaced.
 func (r *balancer) setTargets(targets []Target) map[Target]int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -68,6 +69,11 @@ func (r *balancer) setTargets(targets []Target) map[Target]int {
 		listed[t.key()] = true
 		if _, ok := r.listedAt[t.key()]; !ok {
 			r.listedAt[t.key()] = time.Now()
+		}
+		for s := range r.assignments[t.key()] {
+			if t.MayBeReplaced && !s.hasGateway.Load() {
+				s.cancel(errRoleLost)
+			}
 		}
 	}
 	ended := map[Target]int{}

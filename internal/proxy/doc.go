@@ -33,7 +33,7 @@
 // Invariants:
 //   - A session belongs to one node and one epoch. When the Source no longer lists that node with that epoch for the
 //     listener's kind, the session ends at once, on both sides and without a TCP reset. Draining targets keep their
-//     sessions and get no new sessions.
+//     sessions, unless they may have been replaced, and get no new sessions.
 //   - A client is attached only to a server that is listed for the listener's kind at that moment.
 //   - The accept loop never waits for a client or a server. Every connection counts against MaxConns, even while it
 //     waits for a server.

@@ -328,6 +328,18 @@ func TestRuleForClientCertificatesSparesTheGateway(t *testing.T) {
 	require.Equal(t, 1, l.proxy.listeners[0].balancer.countPassThroughSessions(l.target.key()))
 }
 
+func TestOnlyTheGatewayWaitsForAPrimaryThatMayBeReplaced(t *testing.T) {
+	l := startGatewayLab(t, "")
+	viaGateway, other := l.connect("", "BEGIN", "SET LOCAL my.value = kept"), l.moveLab.connect("")
+	cutOff := l.target
+	cutOff.Draining, cutOff.MayBeReplaced = true, true
+	l.set(Primary, cutOff)
+	eventually(t, "one session is left", func() bool { return len(l.proxy.ListSessions().Sessions) == 1 })
+	l.set(Primary, l.target)
+	l.expect("the gateway's session", l.query(viaGateway, "SHOW my.value"), "kept")
+	l.expect("the other session", l.query(other, "SELECT 1"), "SQLSTATE 57P01")
+}
+
 func TestClientThatLeavesDuringAPauseGetsNoError(t *testing.T) {
 	l := startMoveLab(t, "")
 	polite, abrupt := l.connect("sslmode=disable").Conn(), l.connect("sslmode=disable").Conn()

@@ -97,6 +97,7 @@ func (c *movableConn) run() (err error) {
 		return c.reportLoginFailure(err)
 	}
 	defer func() { c.assigned.release() }()
+	c.assigned.hasGateway.Store(c.isFromGateway && c.l.Kind == Primary) // The other ports report no failover.
 	defer server.Close()
 	err = c.logIn(server)
 	defer c.credential.Clear()
@@ -318,6 +319,7 @@ func (c *movableConn) AwaitSuccessor(ctx context.Context, operation string) (ses
 	}
 	old.release()
 	next.describe.Store(old.describe.Load())
+	next.hasGateway.Store(old.hasGateway.Load())
 	c.assigned = next
 	c.l.holds.register(c, next.key())
 	c.followPrimary(next)

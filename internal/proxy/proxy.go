@@ -67,6 +67,9 @@ type Target struct {
 	IsOpening  bool   // The server may still be read-only.
 	IsLocal    bool   // The server is on the proxy's own node.
 	HasWorkers bool   // The cluster has several groups.
+	// MayBeReplaced means that this node could have missed a failover. The server then keeps only the sessions of
+	// verifying gateways, which learn of a failover from the other nodes.
+	MayBeReplaced bool
 }
 
 // Source supplies the proxy with the PostgreSQL servers that currently have each role.

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/proxy"
 )
 
@@ -43,7 +44,7 @@ func (w *withdrawal) observe(s *fsm.State) {
 	w.isStale = time.Since(w.advancedAt) > lease.MaxRenewalInterval+s.Cluster.Settings.ToleratedSilence()
 }
 
-// filter returns the servers of one port that stay in use. It also returns an error if the port should refuse clients,
+// filter returns the servers of one port that keep sessions. It also returns an error if the port should refuse clients,
 // because it has no server for them and another node's proxy may have one.
 func (w *withdrawal) filter(ctx context.Context, listed []proxy.Target) (kept []proxy.Target, err error) {
 	if len(listed) == 0 && w.isStale {
@@ -59,12 +60,35 @@ func (w *withdrawal) filter(ctx context.Context, listed []proxy.Target) (kept []
 	for i, t := range listed {
 		if failures[i] == nil {
 			kept = append(kept, t)
+		} else if w.mayContinue(t) {
+			t.Draining = true
+			t.MayBeReplaced = canFailOverEarly(w.state, w.state.Groups[t.Group])
+			kept = append(kept, t)
 		}
 	}
 	if slices.ContainsFunc(kept, func(t proxy.Target) bool { return !t.Draining }) {
 		return kept, nil
 	}
 	return kept, errors.Join(failures...)
+}
+
+// mayContinue reports whether an unusable server still has its sessions if the network returns. That is true of a
+// healthy primary on this host until its lease ends. Another host terminates the sessions of a host that it has lost.
+func (w *withdrawal) mayContinue(t proxy.Target) bool {
+	since, isUnusable := w.unusableSince.Load(primaryID{t.Node, t.Epoch})
+	if !isUnusable || !t.IsLocal || w.isUnhealthy != nil && w.isUnhealthy(t.Node) {
+		return false
+	}
+	return time.Since(since.(time.Time)) < w.state.Cluster.Settings.TTL || w.state.Groups[t.Group].Maintenance != nil
+}
+
+// canFailOverEarly reports whether the other nodes, if they are all up, replace a silent primary before its lease ends.
+func canFailOverEarly(s *fsm.State, g fsm.Group) bool {
+	v := decide.GroupView{State: s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}}
+	for _, n := range s.Members(g.ID) {
+		v.SinceKeepalive[n.ID] = 0
+	}
+	return g.Maintenance == nil && decide.EarlyFailoverObstacle(v).IsZero()
 }
 
 // check returns an error if a server has been unusable for withdrawAfter.

@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/consensus"
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
@@ -143,5 +145,44 @@ func TestUnhealthyPrimaryWithStaleStateIsGivenUpAtOnce(t *testing.T) {
 	w.isStale = true
 	if w.check(t.Context(), primary) == nil {
 		t.Error("the primary is still in use")
+	}
+}
+
+func TestCutOffPrimaryKeepsItsSessionsUntilItsLeaseEnds(t *testing.T) {
+	for name, tc := range map[string]struct {
+		change                     func(*fsm.Group)
+		mayBeReplaced, outlastsTTL bool
+	}{
+		"default":               {func(*fsm.Group) {}, true, false},
+		"no early failover":     {func(g *fsm.Group) { g.EarlyFailoverOff = true }, false, false},
+		"no automatic failover": {func(g *fsm.Group) { g.AutoFailoverOff = true }, false, false},
+		"maintenance":           {func(g *fsm.Group) { g.Maintenance = new(fsm.Maintenance) }, false, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newCitusState(editGroup(0, func(g *fsm.Group) {
+				g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "c2", "c3")}
+				tc.change(g)
+			}))
+			w := &withdrawal{isLost: func(fsm.NodeID) bool { return false }, state: s, isStale: true}
+			w.confirm = func(context.Context, proxy.Target, time.Duration) error { return errors.New("suspended") }
+			primary := proxy.Target{Node: "c1", Epoch: currentEpoch, IsLocal: true}
+			listed := []proxy.Target{primary}
+			_, err := w.filter(t.Context(), listed)
+			require.NoError(t, err, name)
+
+			time.Sleep(withdrawAfter)
+			kept, err := w.filter(t.Context(), listed)
+			require.Error(t, err, "%s: the port must refuse new clients", name)
+			primary.Draining, primary.MayBeReplaced = true, tc.mayBeReplaced
+			require.Equal(t, []proxy.Target{primary}, kept, name)
+
+			time.Sleep(s.Cluster.Settings.TTL)
+			kept, _ = w.filter(t.Context(), listed)
+			require.Equal(t, tc.outlastsTTL, len(kept) == 1, name)
+
+			w.isStale = false
+			kept, _ = w.filter(t.Context(), listed)
+			require.Equal(t, listed, kept, name)
+		})
 	}
 }
