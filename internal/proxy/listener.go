@@ -48,12 +48,11 @@ type listener struct {
 	watchers    limit.Conns     // the connections on which gateways get the status
 	isAccepting atomic.Bool
 
-	moveSource         MoveSource
-	holds              *holds
-	handoffs           *session.Hold
-	queryUnconfirmedAt atomic.Pointer[time.Time] // see session.Session
-	verifiers          verifierCache
-	cancellable        sync.Map // see acceptCancels
+	moveSource  MoveSource
+	holds       *holds
+	handoffs    *session.Hold
+	verifiers   verifierCache
+	cancellable sync.Map // see acceptCancels
 }
 
 // run accepts clients until ctx ends, and returns when all their connections are closed. It returns an error only if

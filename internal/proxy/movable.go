@@ -82,7 +82,6 @@ func (c *movableConn) run() (err error) {
 		return c.refuse(RefusedNoServer, stateCannotConnectNow, "the proxy's node is stopping", "")
 	}
 	c.session = session.New(c.stream, c.startup.user, c.startup.database)
-	c.session.QueryUnconfirmedAt = &c.l.queryUnconfirmedAt
 	c.began = time.Now()
 	defer c.l.holds.unregister(c)
 	var server *login.Server

@@ -24,10 +24,8 @@ const (
 	// maxDefaultsAge.
 	maxDefaultsAge  = 10 * time.Second
 	defaultsTimeout = time.Second
-	// maxQueryDelay exceeds the time after which a proxy gives up a primary that is cut off, by default about 6 s.
+	// maxQueryDelay is how long a query that may have written waits for standbys that do not advance.
 	maxQueryDelay = 7 * time.Second
-	// queryCheckPause is how long a port's queries are not withheld after one has waited in vain.
-	queryCheckPause = time.Minute
 
 	// abandonedWaitText begins PostgreSQL's warning. Once Citus has relayed it, it looks like any RAISE.
 	abandonedWaitText = "canceling wait for synchronous replication"
@@ -127,18 +125,14 @@ func (s *Session) resolveDoubt(ctx context.Context) (detail string) {
 	// These questions replace the warnings that client_min_messages may have suppressed. A statement_timeout can
 	// interrupt a commit within a procedure, and a slow write may have got a cancel request that did not pass here.
 	var questions []Question
-	if w.hasRunProcedure || w.hasWritten && isSlow {
+	if w.hasRunProcedure || (w.hasWritten || w.hasQueried) && isSlow {
 		questions = append(questions, AskReplicated)
 	}
 	if s.server.HasWorkers && (w.hasWritten || w.hasQueried) {
 		questions = append(questions, AskSecondPhase)
 	}
-	isSlowQuery := w.hasQueried && isSlow && !slices.Contains(questions, AskReplicated)
-	if questions == nil && !isSlowQuery || !s.checkHiddenWarnings(ctx, isSlow, pid) {
+	if questions == nil || !s.checkHiddenWarnings(ctx, isSlow, pid) {
 		return ""
-	}
-	if isSlowQuery && !s.withholdQuery(ctx, pid) {
-		return detailUnconfirmed
 	}
 	for _, q := range questions {
 		// An agent of version 0.3.0 cannot confirm anything, and must not cost these sessions during an upgrade.
@@ -147,23 +141,6 @@ func (s *Session) resolveDoubt(ctx context.Context) (detail string) {
 		}
 	}
 	return ""
-}
-
-// withholdQuery waits for the standbys after a query that may have written, and reports whether the client may have
-// the result. Most queries only read, and must work without standbys, so that is also the case after maxQueryDelay.
-func (s *Session) withholdQuery(ctx context.Context, pid uint32) (mayPass bool) {
-	if last := s.QueryUnconfirmedAt.Load(); last != nil && time.Since(*last) < queryCheckPause {
-		return true
-	}
-	limited, cancel := context.WithTimeout(ctx, maxQueryDelay)
-	defer cancel()
-	if s.awaitConfirmation(limited, AskReplicated, pid) != NoAnswer {
-		return true
-	}
-	if ctx.Err() == nil && s.server.Lifetime.Err() == nil { // The client has cancelled, or the time is up.
-		s.QueryUnconfirmedAt.Store(new(time.Now()))
-	}
-	return errors.Is(limited.Err(), context.DeadlineExceeded)
 }
 
 // checkHiddenWarnings reports whether the session's client_min_messages may suppress warnings.
@@ -183,7 +160,7 @@ func (s *Session) checkHiddenWarnings(ctx context.Context, isSlow bool, pid uint
 func (s *Session) AssumeHiddenWarnings() { s.mayHideWarnings.Store(true) }
 
 // awaitConfirmation repeats a question until it gets an answer. Like a commit, it gives up only if the client cancels
-// or leaves, or the server loses its role.
+// or leaves, or the server loses its role. A query, which has probably only read, also gives up after maxQueryDelay.
 func (s *Session) awaitConfirmation(ctx context.Context, q Question, pid uint32) Answer {
 	if slices.Contains(s.confirmedForBuffer, q) {
 		return IsConfirmed
@@ -201,7 +178,8 @@ func (s *Session) awaitConfirmation(ctx context.Context, q Question, pid uint32)
 		if answer == IsConfirmed {
 			s.confirmedForBuffer = append(s.confirmedForBuffer, q)
 		}
-		if answer != NoAnswer || !poll.Sleep(ctx, poll.Interval) {
+		isOverdue := q == AskReplicated && !s.commits.hasWritten && time.Since(began) >= maxQueryDelay
+		if answer != NoAnswer || isOverdue || !poll.Sleep(ctx, poll.Interval) {
 			return answer
 		}
 	}

@@ -140,7 +140,7 @@ func TestCancelWaitsForSlowWriteOfWAL(t *testing.T) {
 	}
 }
 
-func TestSlowQueryWithHiddenWarningsWaitsBriefly(t *testing.T) {
+func TestSlowQueryWithHiddenWarningsNeedsConfirmation(t *testing.T) {
 	for name, c := range map[string]struct {
 		defaults, replicated Answer
 		roleLasts, delay     time.Duration
@@ -148,7 +148,7 @@ func TestSlowQueryWithHiddenWarningsWaitsBriefly(t *testing.T) {
 	}{
 		"warnings are shown": {ShowsWarnings, NoAnswer, time.Hour, 0, ""},
 		"replicated":         {HidesWarnings, IsConfirmed, time.Hour, 0, ""},
-		"standbys are away":  {HidesWarnings, NoAnswer, time.Hour, maxQueryDelay, ""},
+		"standbys are away":  {HidesWarnings, NoAnswer, time.Hour, maxQueryDelay, detailUnconfirmed},
 		"replaced":           {HidesWarnings, NoAnswer, 3 * time.Second, 3 * time.Second, detailUnconfirmed},
 	} {
 		synctest.Test(t, func(t *testing.T) {

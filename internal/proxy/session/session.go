@@ -60,8 +60,6 @@ type Route interface {
 type Session struct {
 	// OnCancelKey is called by Run or Resume, with the process ID and secret key that the client gets.
 	OnCancelKey func(key []byte)
-	// QueryUnconfirmedAt says when a query last waited for the standbys in vain. The sessions of a port share it.
-	QueryUnconfirmedAt *atomic.Pointer[time.Time]
 
 	client         net.Conn
 	user, database string
@@ -125,7 +123,6 @@ func New(client net.Conn, user, database string) *Session {
 	s := &Session{
 		client: client, user: user, database: database, busySince: time.Now(), progress: progress{unanswered: 1},
 		clientIsWaiting: poll.NewSignal(), OnCancelKey: func([]byte) {},
-		QueryUnconfirmedAt: new(atomic.Pointer[time.Time]),
 	}
 	s.changed = sync.NewCond(&s.mu)
 	return s
