@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -104,8 +105,20 @@ func (c *policyCache) restrictsTLS(targets []Target) bool {
 	})
 }
 
+// listCurves returns the key exchanges of the first server that is known to have chosen some, or else nil.
+func (c *policyCache) listCurves(targets []Target) []tls.CurveID {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, t := range targets {
+		if entry := c.servers[t.Addr]; entry != nil && entry.policy != nil && len(entry.policy.Curves) > 0 {
+			return entry.policy.Curves
+		}
+	}
+	return nil
+}
+
 // RestrictedTLSReason says why a server's TLS policy makes sessions pass through.
-const RestrictedTLSReason = "only PostgreSQL can enforce ssl_tls13_ciphers, ssl_groups and ssl_ecdh_curve"
+const RestrictedTLSReason = "only PostgreSQL can enforce ssl_tls13_ciphers, or curves that the proxy does not know"
 
 // checkAccess returns a login.Refusal unless the policy lets the client use the connection to the server. The argument
 // startup is the zero value if the proxy cannot read the client's StartupMessage.

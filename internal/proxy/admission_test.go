@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -114,6 +115,29 @@ func TestTLSPassesThroughToAServerThatRestrictsIt(t *testing.T) {
 	})
 	require.Equal(t, 1, l.park().Unlisted)
 	require.Equal(t, RestrictedTLSReason, l.proxy.Stats()[0].PassThroughReason)
+}
+
+func TestProxyEnforcesTheServersCurves(t *testing.T) {
+	l := startMoveLab(t, "")
+	earlier := l.connect("")
+	l.setPolicy(access.Policy{Curves: []tls.CurveID{tls.CurveP521}}, nil)
+	var conn *pgconn.PgConn
+	l.server.Eventually("a client gets the server's curve", func(context.Context) bool {
+		var err error
+		conn, err = l.tryConnect("")
+		if err != nil {
+			return false
+		}
+		if conn.Conn().(*tls.Conn).ConnectionState().CurveID == tls.CurveP521 {
+			return true
+		}
+		l.must(conn.Close(t.Context()))
+		return false
+	})
+	l.park()
+	l.switchOver()
+	l.expect("a session with that curve", l.query(conn, "SELECT 1"), "1")
+	l.expect("a session with another curve", l.query(earlier, "SELECT 1"), notMoved)
 }
 
 func TestOnlyAServerWithKnownRulesGetsClients(t *testing.T) {

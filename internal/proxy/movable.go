@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -28,6 +29,7 @@ type movableConn struct {
 	began         time.Time
 	usesTLS       bool
 	tlsVersion    uint16
+	tlsCurve      tls.CurveID
 	startup       startupParameters
 	session       *session.Session
 	credential    *login.Credential
@@ -58,6 +60,7 @@ func (c *movableConn) openStream(config *tls.Config) error {
 	if c.packet.packetKind == wantSession {
 		return nil
 	}
+	config.CurvePreferences = c.l.policies.listCurves(c.l.balancer.listTargets())
 	conn, next, err := acceptTLS(c.stream, c.packet, config)
 	if err != nil {
 		return err
@@ -65,6 +68,7 @@ func (c *movableConn) openStream(config *tls.Config) error {
 	c.stream = conn
 	c.packet = next
 	c.usesTLS, c.tlsVersion = true, conn.ConnectionState().Version
+	c.tlsCurve = conn.ConnectionState().CurveID
 	switch kind := next.packetKind; {
 	case kind == wantSession, kind == wantCancel, c.isFromGateway && (kind == wantStatus || kind == wantResume):
 		return nil
@@ -204,6 +208,11 @@ func (c *movableConn) startLogin(ctx context.Context, address string) (*login.Se
 			hint = "Run the gateway without --ca, so that TLS reaches from the application to PostgreSQL."
 		}
 		return nil, login.Refusal{Message: errorResponse(stateInvalidAuthorization, RestrictedTLSReason, hint)}
+	}
+	if c.usesTLS && len(policy.Curves) > 0 && !slices.Contains(policy.Curves, c.tlsCurve) {
+		return nil, login.Refusal{Message: errorResponse(stateInvalidAuthorization,
+			fmt.Sprintf("PostgreSQL does not accept the key exchange %s", c.tlsCurve),
+			"Connect again. If that fails too, give all servers the same ssl_groups or ssl_ecdh_curve.")}
 	}
 	var config *tls.Config
 	encryption := access.Unencrypted

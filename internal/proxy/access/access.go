@@ -6,6 +6,7 @@
 package access
 
 import (
+	"crypto/tls"
 	"errors"
 	"net/netip"
 	"slices"
@@ -15,8 +16,10 @@ import (
 // Policy is what a server demands of its clients. The zero value leaves every decision to PostgreSQL.
 type Policy struct {
 	Rules []Rule `json:"rules,omitempty"`
-	// RestrictsTLS means that the server has chosen ciphers or curves, which only PostgreSQL can enforce.
+	// RestrictsTLS means that the server has chosen ciphers or curves which only PostgreSQL can enforce.
 	RestrictsTLS bool `json:"restricts_tls,omitempty"`
+	// Curves lists the key exchanges that the server has chosen. It is empty if the server has the default ones.
+	Curves []tls.CurveID `json:"curves,omitempty"`
 }
 
 // Rule is a line of pg_hba.conf for TCP connections.

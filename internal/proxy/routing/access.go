@@ -1,7 +1,9 @@
 package routing
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"net"
 	"net/netip"
@@ -42,6 +44,7 @@ type policyReader struct {
 // catalogFacts is the part of a policy that only the running server knows.
 type catalogFacts struct {
 	restrictsTLS bool
+	curves       []tls.CurveID
 	members      map[string][]string
 }
 
@@ -67,7 +70,9 @@ func (r *policyReader) read(ctx context.Context, _ rpc.None) (access.Policy, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, proxy.ReadAccessPolicy.Timeout/3)
 	defer cancel()
-	return access.Policy{Rules: server.BuildRules(ctx, lines), RestrictsTLS: facts.restrictsTLS}, nil
+	return access.Policy{
+		Rules: server.BuildRules(ctx, lines), RestrictsTLS: facts.restrictsTLS, Curves: facts.curves,
+	}, nil
 }
 
 // tlsSettingsSQL avoids pg_settings, which is slow. Each version of PostgreSQL lacks some of the parameters.
@@ -94,6 +99,7 @@ func (r *policyReader) readCatalogs(ctx context.Context, groups []string) error 
 			return err
 		}
 		facts := catalogFacts{restrictsTLS: restrictsTLS13(settings), members: map[string][]string{}}
+		facts.curves, _ = parseCurves(cmp.Or(settings["ssl_groups"], settings["ssl_ecdh_curve"]))
 		slices.Sort(groups)
 		for _, group := range slices.Compact(groups) {
 			var name []byte

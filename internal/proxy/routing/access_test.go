@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"crypto/tls"
 	"net/netip"
 	"testing"
 
@@ -39,5 +40,7 @@ func TestPolicyFollowsTheRunningServer(t *testing.T) {
 
 	n.SQL("ALTER SYSTEM SET ssl_ecdh_curve = secp384r1")
 	n.SQL("SELECT pg_reload_conf()")
-	n.Eventually("the policy has the curve", func(pgmanager.Observation) bool { return read().RestrictsTLS })
+	n.Eventually("the policy has the curve", func(pgmanager.Observation) bool { return read().Curves != nil })
+	require.Equal(t, []tls.CurveID{tls.CurveP384}, read().Curves)
+	require.False(t, read().RestrictsTLS)
 }

@@ -3,6 +3,7 @@ package routing
 import (
 	"context"
 	"crypto/rand"
+	"crypto/tls"
 	"encoding/hex"
 	"errors"
 	"slices"
@@ -198,15 +199,46 @@ func (r *certificateReader) findCertificateObstacle() string {
 
 var tls13Parameters = []string{"ssl_tls13_ciphers", "ssl_groups", "ssl_ecdh_curve"}
 
-// restrictsTLS13 reports whether the parameters choose the ciphers of TLS 1.3, or a curve other than the default.
+// restrictsTLS13 reports whether the parameters choose what the proxy cannot enforce: unknown curves, or the ciphers of
+// TLS 1.3, which crypto/tls does not let a program choose.
 func restrictsTLS13(parameters map[string]string) bool {
 	for name, value := range parameters {
-		if slices.Contains(tls13Parameters, strings.ToLower(name)) &&
-			!slices.Contains([]string{"", "prime256v1", "X25519:prime256v1"}, value) {
-			return true
+		switch strings.ToLower(name) {
+		case "ssl_tls13_ciphers":
+			if value != "" {
+				return true
+			}
+		case "ssl_groups", "ssl_ecdh_curve":
+			if _, isEnforceable := parseCurves(value); !isEnforceable {
+				return true
+			}
 		}
 	}
 	return false
+}
+
+// curvesByName has OpenSSL's names in lower case.
+var curvesByName = map[string]tls.CurveID{
+	"prime256v1": tls.CurveP256, "secp256r1": tls.CurveP256, "p-256": tls.CurveP256,
+	"secp384r1": tls.CurveP384, "p-384": tls.CurveP384, "secp521r1": tls.CurveP521, "p-521": tls.CurveP521,
+	"x25519": tls.X25519, "x25519mlkem768": tls.X25519MLKEM768,
+	"secp256r1mlkem768": tls.SecP256r1MLKEM768, "secp384r1mlkem1024": tls.SecP384r1MLKEM1024,
+}
+
+// parseCurves returns those key exchanges of a value of ssl_groups that the proxy knows, or nil for a default value.
+func parseCurves(value string) (curves []tls.CurveID, isEnforceable bool) {
+	if slices.Contains([]string{"", "prime256v1", "X25519:prime256v1"}, value) {
+		return nil, true
+	}
+	for _, name := range strings.FieldsFunc(value, func(r rune) bool { return strings.ContainsRune(":/?* ", r) }) {
+		if strings.HasPrefix(name, "-") { // This removes a curve.
+			return nil, false
+		}
+		if curve, isKnown := curvesByName[strings.ToLower(name)]; isKnown {
+			curves = append(curves, curve)
+		}
+	}
+	return curves, curves != nil
 }
 
 func requiresClientCertificate(rule string) bool {
