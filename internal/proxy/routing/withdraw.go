@@ -44,8 +44,8 @@ func (w *withdrawal) observe(s *fsm.State) {
 	w.isStale = time.Since(w.advancedAt) > lease.MaxRenewalInterval+s.Cluster.Settings.ToleratedSilence()
 }
 
-// filter returns the servers of one port that keep sessions. It also returns an error if the port should refuse clients,
-// because it has no server for them and another node's proxy may have one.
+// filter returns the servers of one port that keep sessions. It also returns an error if the port should refuse
+// clients, because it has no server for them and another node's proxy may have one.
 func (w *withdrawal) filter(ctx context.Context, listed []proxy.Target) (kept []proxy.Target, err error) {
 	if len(listed) == 0 && w.isStale {
 		return nil, errors.New("this node has lost contact with the Raft leader, and knows no PostgreSQL server for " +
