@@ -141,6 +141,7 @@ func servesClients(s *fsm.State, id fsm.GroupID) bool {
 }
 
 // runPhase calls work, and reports its result. It cancels the work if the upgrade leaves its current phase.
+// Interrupted work has no result, so Run repeats it.
 func (j *Job) runPhase(
 	ctx context.Context, u fsm.MajorUpgrade, work func(context.Context, *fsm.UpgradeAdvance) error,
 ) error {
@@ -153,7 +154,7 @@ func (j *Job) runPhase(
 	err := work(workCtx, &advance)
 	var report fsm.Command = advance
 	switch {
-	case workCtx.Err() != nil:
+	case workCtx.Err() != nil || errors.Is(err, convert.ErrInterrupted):
 		return err
 	case err != nil:
 		why := fsm.ReasonAbout.With(j.Env.Self.Name, fsm.Quote(err.Error()))

@@ -48,6 +48,8 @@ type Converter struct {
 	targetMu  sync.Mutex                   // held while the new data directory changes
 	scratchMu sync.Mutex                   // held while the scratch server exists
 	drained   atomic.Pointer[drainedSlots] // the result of the last DrainSlots
+
+	interruptions int // how many calls of Analyze in a row were interrupted
 }
 
 // Prepare creates the empty data directory of the new major version, with the options of ReadInitOptions. It returns

@@ -1,6 +1,7 @@
 package convert
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"runtime"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 )
@@ -30,9 +32,33 @@ const (
 		WHERE relkind = 'f' AND NOT relispartition`
 )
 
-// Analyze collects the planner's statistics in all databases of the running primary, including its own shards. A server
-// without any statistics first gets rough ones, which take less time.
+// ErrInterrupted means that the server was down during a part of Analyze, so the caller should call it again.
+var ErrInterrupted = errors.New("the server did not stay up while statistics were collected")
+
+// maxInterruptions limits the repetitions of Analyze, because the analysis itself may be what crashes the server.
+const maxInterruptions = 3
+
+// Analyze collects the planner's statistics in all databases of the running primary, including its own shards. It is
+// not safe for concurrent use.
 func (c *Converter) Analyze(ctx context.Context) error {
+	idle, err := c.Sessions.Connect(ctx) // Every kind of restart ends this session.
+	if err != nil {
+		return errors.Join(ErrInterrupted, err)
+	}
+	defer pgxutil.Close(idle)
+	err = c.analyzeDatabases(ctx)
+	pingErr := idle.Ping(ctx)
+	if pingErr != nil && c.interruptions < maxInterruptions {
+		c.interruptions++
+		return errors.Join(ErrInterrupted, err)
+	}
+	c.interruptions = 0
+	return cmp.Or(err, pingErr)
+}
+
+// analyzeDatabases does the work of Analyze. A server without any statistics first gets rough ones, which take less
+// time.
+func (c *Converter) analyzeDatabases(ctx context.Context) error {
 	hasStatistics := c.Host.Tools().Version.Major() >= keepsStatisticsSince
 	mode := "--analyze-in-stages"
 	if hasStatistics {
