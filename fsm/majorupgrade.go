@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -227,10 +228,21 @@ func (c UpgradeBegin) checkStandby(s *State, n Node) Result {
 		return refuse("node %s is not a standby that may become primary", s.Name(c.Standby))
 	case g.HasOpenedSinceUpgrade() && !c.AcceptLoss:
 		return refuse("%s would lose its writes since the upgrade:\nHINT: start %s, or use --accept-data-loss",
-			s.Label(g.ID),
-			s.Name(g.LastHolder))
+			s.Label(g.ID), strings.Join(s.ListUpgradedCopies(g), " or "))
 	}
 	return done
+}
+
+// ListUpgradedCopies returns the names of a group's last primary and of its synchronous standbys. They cannot be
+// removed while the group has no primary, so it is UpgradeBegin.AcceptLoss that gives up their data.
+func (s *State) ListUpgradedCopies(g Group) []string {
+	names := []string{s.Name(g.LastHolder)}
+	for _, n := range s.Members(g.ID) {
+		if n.ID != g.LastHolder && g.MayHaveOnlyCopy(n.ID) {
+			names = append(names, n.Name)
+		}
+	}
+	return names
 }
 
 func enterUpgradePhase(e transition, phase UpgradePhase) Result {

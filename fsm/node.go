@@ -364,8 +364,8 @@ type NodeRemove struct {
 	ExpectedRemovedCount *int `json:"expected_removed_count,omitempty"`
 }
 
-// mayHaveOnlyCopy reports whether an election may need the member, as the last primary or as a synchronous standby.
-func (g Group) mayHaveOnlyCopy(n NodeID) bool {
+// MayHaveOnlyCopy reports whether an election may need the member, as the last primary or as a synchronous standby.
+func (g Group) MayHaveOnlyCopy(n NodeID) bool {
 	return g.LastHolder == n || slices.ContainsFunc(g.allSyncSets(), func(p SyncSet) bool { return p.Has(n) })
 }
 
@@ -397,7 +397,7 @@ func (c NodeRemove) apply(e transition) Result {
 	case g.Lease.Holder == c.Node:
 		return refuse("node %s is the primary%s:\nHINT: switch over to another node first",
 			n.Name, e.Label(n.Group).Of())
-	case n.Group != 0 && !g.HasHolder() && g.SystemID != "" && g.mayHaveOnlyCopy(c.Node):
+	case n.Group != 0 && !g.HasHolder() && g.SystemID != "" && g.MayHaveOnlyCopy(c.Node):
 		return refuse("node %s may have the only copy of commits of group %d, which has no primary;"+
 			"\nHINT: if the group is lost permanently, run 'matriarch citus remove-group %d --accept-data-loss'",
 			n.Name, n.Group, n.Group)

@@ -3,6 +3,7 @@ package view
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
@@ -79,13 +80,31 @@ func (f *problemFinder) explainUpgradeOutage(p *Problem, g fsm.Group) {
 	}
 	last := s.Name(g.LastHolder)
 	p.Reaction = "waits for " + last + ", because not all standbys have been cloned since the upgrade"
+	copies := s.ListUpgradedCopies(g)
 	p.Step.Advice = "start " + last + "; only if its data is lost permanently"
+	if len(copies) > 1 {
+		p.Step.Advice = "start " + strings.Join(copies, " or ") + "; only if their data is lost permanently"
+	}
 	p.Step.Command = "matriarch upgrade postgres --convert " + standbys[old].Name +
 		when(g.HasOpenedSinceUpgrade(), " --accept-data-loss")
+	if i := slices.IndexFunc(s.Members(g.ID), f.st.MayHideUpgradedData); i >= 0 {
+		name := s.Members(g.ID)[i].Name
+		p.Step.Advice = "start " + strings.Join(append(copies, name), " or ") +
+			"; only if their data is lost permanently"
+		p.Step.Command = "matriarch remove " + name
+	}
 	for _, n := range s.Members(g.ID) { // Any clone has newer data, and only the election knows which has the most.
 		if _, isSilent := f.st.Silence(n.ID); !isSilent && decide.MayHaveCommits(n.Report) {
 			p.Step = NextStep{"start " + last + ", or see which node can take over", "matriarch explain" +
 				s.Label(g.ID).Flag()}
 		}
 	}
+}
+
+// MayHideUpgradedData reports whether a node must be started or removed before a standby converts its old data. The
+// node is down, and may have been cloned since its last report.
+func (st Status) MayHideUpgradedData(n fsm.Node) bool {
+	g := st.State.Groups[n.Group]
+	_, isSilent := st.Silence(n.ID)
+	return isSilent && g.HasOpenedSinceUpgrade() && !g.MayHaveOnlyCopy(n.ID)
 }

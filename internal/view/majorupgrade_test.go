@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/majorupgrade/upgradeops"
@@ -29,6 +31,36 @@ func TestOldDataIsNotAdvisedWhileCloneResponds(t *testing.T) {
 		err := upgradeops.CheckStandby(st, fsm.UpgradeBegin{Standby: viewtest.Work1, AcceptLoss: true})
 		if strings.Contains(fmt.Sprint(err), "work1-3 may have upgraded data") != (silence == 0) {
 			t.Errorf("the clone is silent for %s: --convert disagrees with the advice: %v", silence, err)
+		}
+	}
+}
+
+func TestOldDataIsNotConvertedWhileAnotherMemberIsDown(t *testing.T) {
+	oldData := editStandby(func(r *fsm.Report) { *r = fsm.Report{RuleClass: decide.ClassFormerData} })
+	for _, isSynchronous := range []bool{false, true} {
+		st := statusWith(startFrom(viewtest.NoPrimary), oldData, func(st *view.Status) {
+			st.State.Nodes["clone"] = fsm.Node{ID: "clone", Name: "work1-3", Group: 1}
+			st.SinceKeepalive[viewtest.Work1], st.SinceKeepalive["clone"] = 0, time.Hour
+			g := st.State.Groups[1]
+			g.Former = fsm.FormerData{SystemID: "old", Shutdown: &fsm.CleanShutdown{}}
+			g.Sync = fsm.SyncState{Sets: []fsm.SyncSet{{}}, Confirmed: g.Epoch}
+			if isSynchronous {
+				g.Sync.Sets[0] = fsm.NewSyncSet(1, "clone")
+			}
+			st.State.Groups[1] = g
+		})
+		advice := problemOf(st, "no-primary").Next
+		require.Contains(t, advice, "or work1-3; only if their data is lost permanently")
+		begin := fsm.UpgradeBegin{ID: "v", Standby: viewtest.Work1}
+		require.ErrorContains(t, upgradeops.CheckStandby(st, begin), "work1-3")
+		begin.AcceptLoss = true
+		refusal := fmt.Sprint(upgradeops.CheckStandby(st, begin))
+		if isSynchronous { // Such a node cannot be removed.
+			require.Contains(t, advice, "--accept-data-loss")
+			require.NotContains(t, refusal, "work1-3")
+		} else {
+			require.Contains(t, advice, "matriarch remove work1-3")
+			require.Contains(t, refusal, "matriarch remove work1-3")
 		}
 	}
 }

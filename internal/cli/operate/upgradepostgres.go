@@ -127,7 +127,8 @@ func planConversion(st view.Status, name string, begin *fsm.UpgradeBegin) (strin
 	begin.To = st.State.Cluster.UpgradedTo
 	loss := "Only the contents of unlogged tables are lost."
 	if st.State.Groups[n.Group].HasOpenedSinceUpgrade() {
-		loss = fmt.Sprintf("All writes%s since the upgrade are lost.", st.State.Label(n.Group).In())
+		loss = fmt.Sprintf("All writes%s since the upgrade are lost, even if %s returns.", st.State.Label(n.Group).In(),
+			strings.Join(st.State.ListUpgradedCopies(st.State.Groups[n.Group]), " or "))
 		if st.State.Cluster.Settings.Citus {
 			loss += " The other groups keep their parts of distributed transactions."
 		}

@@ -125,6 +125,9 @@ func CheckStandby(st view.Status, begin fsm.UpgradeBegin) error {
 		switch _, isSilent := st.Silence(n.ID); {
 		case n.ID == begin.Standby && (isSilent || n.Report.RuleClass != decide.ClassFormerData):
 			errs = append(errs, ops.Refusef("node %s is down, or has no data from before the upgrade", n.Name))
+		case st.MayHideUpgradedData(n):
+			errs = append(errs, ops.Refusef("node %s is down, and may have the writes since the upgrade:"+
+				"\nHINT: start it; only if its data is lost permanently, run 'matriarch remove %[1]s'", n.Name))
 		case !isSilent && decide.MayHaveCommits(n.Report):
 			errs = append(errs, ops.Refusef("node %s may have upgraded data:"+
 				"\nHINT: see '%s'; only if that data is unusable, stop the node's agent and retry", n.Name,
