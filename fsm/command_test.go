@@ -207,6 +207,7 @@ func everyCommand() []Command {
 		HostNeedsObserved{Epoch: ep(1), Host: HostNeeds{
 			Needs: []HostNeed{
 				{Kind: NeedLocale, Name: "en_US", Version: "2.36", Database: 5, Collation: 6, Users: "app"},
+				{Kind: NeedSortOrder, Name: "C.UTF-8", Version: "order-1", MeasuredIn: ep(1), Users: "app"},
 			},
 			PrimaryFaults: Conditions{HostNeedMissing.With("app", NeedLibrary, "vector")},
 		}},

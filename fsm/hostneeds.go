@@ -20,6 +20,8 @@ type NeedKind string
 const (
 	NeedLocale         NeedKind = "locale"
 	NeedICULocale      NeedKind = "ICU locale"
+	NeedSortOrder      NeedKind = "sort order" // The need is that of C.UTF-8, for which PostgreSQL records no version.
+	NeedExtension      NeedKind = "extension"  // The extension has a library, whose package must not be older.
 	NeedLibrary        NeedKind = "library"
 	NeedTextSearchFile NeedKind = "text search file"
 	NeedTablespace     NeedKind = "tablespace" // Each host finds this need in its own data directory.
@@ -29,8 +31,10 @@ const (
 type HostNeed struct {
 	Kind NeedKind `json:"kind"`
 	Name string   `json:"name"`
-	// Version is the collation version that the catalog has recorded for a locale, if any.
+	// Version is the collation version that the catalog has recorded for a locale, if any, or an extension's version.
 	Version string `json:"version,omitempty"`
+	// MeasuredIn is the epoch whose primary has measured Version on its own host. It is set only for NeedSortOrder.
+	MeasuredIn Epoch `json:"measured_in,omitzero"`
 	// Database and Collation are the OIDs of a collation with this locale. Both are 0 for a database's default.
 	Database  uint32 `json:"database,omitempty"`
 	Collation uint32 `json:"collation,omitempty"`

@@ -55,25 +55,62 @@ func (c *Checker) Check(ctx context.Context, needs []fsm.HostNeed) (faults fsm.C
 	if err != nil {
 		return nil, err
 	}
+	_, _ = c.remember(defaultCollations, func() (string, error) { return "checked", nil })
 	faults.Add(c.checkTablespaces()...)
 	for _, need := range needs {
 		users := coded.Database(need.Users)
 		if c.isMissing(ctx, dirs, need) {
 			faults.Add(fsm.HostNeedMissing.With(users, need.Kind, need.Name))
-		} else if need.Collation != 0 && need.Version != "" {
-			version, fetchErr := c.remember(string(need.Kind)+" "+need.Name, func() (string, error) {
-				return c.fetchCollationVersion(ctx, need)
-			})
+		} else if need.Version != "" && (need.Collation != 0 || need.Kind == fsm.NeedSortOrder) {
+			version, fetchErr := c.findVersion(ctx, need)
 			switch {
 			case errors.Is(fetchErr, pgx.ErrNoRows) || pgxutil.State(fetchErr) == undefinedObject:
 			case fetchErr != nil:
 				err = cmp.Or(err, fetchErr)
-			case version != need.Version:
+			case version != need.Version && version != "":
 				faults.Add(fsm.CollationMismatch.With(users, coded.AsFormer(need.Version), version))
 			}
 		}
 	}
-	return faults, cmp.Or(err, ctx.Err())
+	outdated, extensionsErr := c.checkExtensions(ctx, needs)
+	faults.Add(outdated...)
+	return faults, cmp.Or(err, extensionsErr, ctx.Err())
+}
+
+// findVersion returns the version that the host provides for a collation or a sort order, or "" if it has no means to
+// find that out.
+func (c *Checker) findVersion(ctx context.Context, need fsm.HostNeed) (string, error) {
+	if need.Kind == fsm.NeedSortOrder {
+		return c.MeasureSortOrder(ctx)
+	}
+	return c.remember(versionQuestion(need), func() (string, error) { return c.fetchCollationVersion(ctx, need) })
+}
+
+// defaultCollations is the key in Checker.known which says that the databases' default collations have been compared.
+const defaultCollations = "default collations"
+
+// versionQuestion returns the key in Checker.known that exists once a locale's version has been compared.
+func versionQuestion(need fsm.HostNeed) string {
+	if need.Collation == 0 {
+		return defaultCollations
+	}
+	return string(need.Kind) + " " + need.Name
+}
+
+// CheckWithoutServer returns the faults that are assumed while the running server does not complete a Check. Only that
+// server knows its version of ICU, so a version that it has not reported yet counts as another one.
+func (c *Checker) CheckWithoutServer(ctx context.Context, needs []fsm.HostNeed) fsm.Conditions {
+	faults := CheckNewHost(ctx, c.Sessions.Host.Tools(), needs)
+	for _, need := range needs {
+		if need.Kind != fsm.NeedICULocale || need.Version == "" {
+			continue
+		}
+		_, err := c.remember(versionQuestion(need), func() (string, error) { return "", errors.ErrUnsupported })
+		if err != nil {
+			faults.Add(fsm.CollationMismatch.With(coded.Database(need.Users), coded.AsFormer(need.Version), "unknown"))
+		}
+	}
+	return faults
 }
 
 // checkDefaultCollations compares the version that PostgreSQL records for each database from version 15 on.

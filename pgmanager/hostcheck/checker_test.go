@@ -168,3 +168,22 @@ func TestNewHostIsCheckedWithoutServer(t *testing.T) {
 	require.Contains(t, faults[1].String(), "the collation in c has version 1.0")
 	require.Equal(t, fsm.HostNeedMissing.With("e", fsm.NeedLibrary, "$libdir/gone"), faults[2])
 }
+
+func TestOnlyAnOlderPackageOfAnExtensionIsAFault(t *testing.T) {
+	p := pgtest.Primary(t)
+	execIn(p, "postgres", "CREATE EXTENSION hstore")
+	require.Empty(t, findFaults(t, p))
+	for version, isFault := range map[string]bool{"0.9": false, "1.4": false, "1.100": true, "9.0-1": true} {
+		p.SQL("UPDATE pg_extension SET extversion = $1 WHERE extname = 'hstore'", version)
+		var want fsm.Conditions
+		if isFault {
+			want.Add(fsm.HostNeedMissing.With("postgres (extension hstore)", fsm.NeedExtension, "hstore "+version))
+		}
+		require.Equal(t, want, findFaults(t, p), version)
+	}
+}
+
+func TestNewHostWithAnotherSortOrderIsFound(t *testing.T) {
+	needs := []fsm.HostNeed{{Kind: fsm.NeedSortOrder, Name: "C.UTF-8", Version: "order-0", Users: "a"}}
+	require.True(t, hostcheck.CheckNewHost(t.Context(), pgtest.Tools(t), needs).Has(fsm.CollationMismatch))
+}

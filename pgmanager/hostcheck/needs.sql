@@ -26,6 +26,16 @@ SELECT 'ICU locale', coalesce(j ->> 'datlocale', j ->> 'daticulocale'), coalesce
   'default locale'
 FROM db WHERE j ->> 'datlocprovider' = 'i'
 UNION
+SELECT 'sort order', 'C.UTF-8', '', 0, 'default locale' FROM db
+WHERE datcollate ILIKE 'C.UTF%8' AND coalesce(j ->> 'datlocprovider', 'c') = 'c'
+UNION
+SELECT 'sort order', 'C.UTF-8', '', 0, 'collation ' || collname FROM used
+WHERE collcollate ILIKE 'C.UTF%8' AND collprovider = 'c'
+UNION
+SELECT 'extension', extname::text, extversion, 0, 'extension ' || extname FROM pg_extension e
+WHERE oid >= 16384 AND (SELECT true FROM pg_depend JOIN pg_proc p ON (p.tableoid, p.oid) = (classid, objid)
+  WHERE (refclassid, refobjid, deptype) = (e.tableoid, e.oid, 'e') AND probin <> '' LIMIT 1)
+UNION
 SELECT 'library', probin, '', 0, coalesce((
   SELECT 'extension ' || extname FROM pg_depend JOIN pg_extension e ON e.oid = refobjid
   WHERE (classid, objid, deptype) = (p.tableoid, p.oid, 'e')), 'function ' || proname)

@@ -12,7 +12,8 @@ import (
 )
 
 // CheckNewHost returns the faults that a host shows without a server: missing libraries and locales, and another
-// version of the GNU C library. Only a running server can check ICU and the files of text search.
+// version of the GNU C library or of its C.UTF-8. Only a running server can check ICU, the versions of extensions, and
+// the files of text search.
 func CheckNewHost(ctx context.Context, tools host.Tools, needs []fsm.HostNeed) (faults fsm.Conditions) {
 	normalize := strings.NewReplacer("UTF-8", "utf8", "utf-8", "utf8", "UTF8", "utf8", "ISO-8859-", "iso8859").Replace
 	locales := readWords(ctx, "locale", "-a")
@@ -27,6 +28,10 @@ func CheckNewHost(ctx context.Context, tools host.Tools, needs []fsm.HostNeed) (
 			faults.Add(fsm.HostNeedMissing.With(coded.Database(need.Users), need.Kind, need.Name))
 		case isLocale && need.Version != "" && len(libc) == 2 && libc[1] != need.Version:
 			faults.Add(fsm.CollationMismatch.With(coded.Database(need.Users), coded.AsFormer(need.Version), libc[1]))
+		case need.Kind == fsm.NeedSortOrder && need.Version != "":
+			if order, _ := measureSortOrder(ctx); order != "" && order != need.Version {
+				faults.Add(fsm.CollationMismatch.With(coded.Database(need.Users), coded.AsFormer(need.Version), order))
+			}
 		}
 	}
 	return faults

@@ -218,7 +218,8 @@ func mergeNeeds(all []*database) (merged []fsm.HostNeed) {
 	first, users := map[key]fsm.HostNeed{}, map[key][]string{}
 	for _, db := range all {
 		for _, need := range db.needs {
-			isFile := need.Kind == fsm.NeedLibrary || need.Kind == fsm.NeedTextSearchFile
+			isFile := need.Kind == fsm.NeedLibrary || need.Kind == fsm.NeedTextSearchFile ||
+				need.Kind == fsm.NeedExtension
 			k := key{isFile, need.Collation == 0, string(need.Kind), need.Name, need.Version}
 			first[k] = cmp.Or(first[k], need)
 			users[k] = append(users[k], fmt.Sprintf("%s (%s)", strings.ToValidUTF8(db.name, "?"), need.Users))

@@ -121,10 +121,17 @@ func (k *HostKeeper) update(ctx context.Context, seen hostObservation, now time.
 	if k.reading.IsComplete {
 		needs = k.reading.Needs
 	}
+	var sortErr error
+	if mayRecord {
+		needs, sortErr = k.addSortOrder(ctx, needs, g.Host.Needs, seen.openIn)
+	}
 	mayHaveChanged := k.writtenAt.After(k.checkedAt) || len(k.Faults()) > 0 || k.checkErr != nil
 	age := now.Sub(k.checkedAt)
 	if !slices.Equal(needs, k.checked) || age > maxHostCheckAge || mayHaveChanged && age > hostRecheckAfter {
-		_, k.checkErr = k.check(ctx, needs, now)
+		// A primary that disagreed with its own sort order could restart with the new one without consent.
+		_, k.checkErr = k.check(ctx, slices.DeleteFunc(slices.Clone(needs), func(need fsm.HostNeed) bool {
+			return isSortOrder(need) && !seen.openIn.IsZero()
+		}), now)
 		k.checked, k.checkedAt = needs, now
 	}
 	record := fsm.HostNeedsObserved{Group: g.ID, Epoch: seen.openIn}
@@ -133,13 +140,38 @@ func (k *HostKeeper) update(ctx context.Context, seen hostObservation, now time.
 		record.Host.PrimaryFaults = g.Host.PrimaryFaults // This check may have missed some.
 	}
 	if !mayRecord || !record.Changes(g) {
-		return errors.Join(k.readErr, k.checkErr)
+		return errors.Join(k.readErr, sortErr, k.checkErr)
 	}
 	res, err := k.submit(ctx, record)
 	if err == nil {
 		err = res.Err()
 	}
-	return errors.Join(k.readErr, k.checkErr, err)
+	return errors.Join(k.readErr, sortErr, k.checkErr, err)
+}
+
+func isSortOrder(need fsm.HostNeed) bool { return need.Kind == fsm.NeedSortOrder }
+
+// addSortOrder returns the needs with the sort order of this primary's host. It measures that only once in an epoch, so
+// that an upgrade of the host changes the record only after an election. After an error, the recorded order remains.
+func (k *HostKeeper) addSortOrder(
+	ctx context.Context, needs, recorded []fsm.HostNeed, epoch fsm.Epoch,
+) ([]fsm.HostNeed, error) {
+	i := slices.IndexFunc(needs, isSortOrder)
+	if i < 0 {
+		return needs, nil
+	}
+	needs = slices.Clone(needs)
+	if j := slices.IndexFunc(recorded, isSortOrder); j >= 0 {
+		needs[i].Version, needs[i].MeasuredIn = recorded[j].Version, recorded[j].MeasuredIn
+	}
+	if needs[i].MeasuredIn == epoch {
+		return needs, nil
+	}
+	order, err := k.checker.MeasureSortOrder(ctx)
+	if err == nil {
+		needs[i].Version, needs[i].MeasuredIn = order, epoch
+	}
+	return needs, err
 }
 
 // check updates the result of Faults. A check that fails keeps the faults that were known before. If no check of the
@@ -168,8 +200,8 @@ func (k *HostKeeper) check(
 
 // checkForElection returns the host's worst fault for the newest needs in the cluster state. If the check fails, an
 // earlier one of the same server counts. Without one, the host may have been upgraded, so the result is an error, and
-// the election asks again. The election may need this member's answer, so after firstCheckLimit it is enough to check
-// what the host shows without a server.
+// the election asks again. The election may need this member's answer, so after firstCheckLimit it answers with what
+// is known without the server. If a collation remains unchecked, the election prefers other members, and asks again.
 func (k *HostKeeper) checkForElection(ctx context.Context, now time.Time) (fsm.Condition, error) {
 	s := k.state()
 	n := s.Nodes[k.self]
@@ -182,8 +214,7 @@ func (k *HostKeeper) checkForElection(ctx context.Context, now time.Time) (fsm.C
 		if now.Sub(failingSince) < firstCheckLimit {
 			return fsm.Condition{}, fmt.Errorf("its host has not been checked since PostgreSQL started: %w", err)
 		}
-		withoutServer := hostcheck.CheckNewHost(ctx, k.checker.Sessions.Host.Tools(), needs)
-		n.Report.Conditions = slices.Concat(n.Report.Conditions, withoutServer)
+		n.Report.Conditions = slices.Concat(n.Report.Conditions, k.checker.CheckWithoutServer(ctx, needs))
 	}
 	return decide.WorstHostFault(s, n), nil
 }

@@ -2,6 +2,7 @@ package pgadapter
 
 import (
 	"context"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -74,4 +75,70 @@ func TestElectionWaitsForTheFirstCheckOfAServer(t *testing.T) {
 	fault, err = k.checkForElection(p.Ctx(), now)
 	require.NoError(t, err)
 	require.Zero(t, fault, "an earlier check of the same server counts")
+}
+
+func TestUncheckedICUCollationIsNotAssumedToMatch(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE DATABASE shop ALLOW_CONNECTIONS false")
+	shop := pgtest.Value[uint32](p, "SELECT oid FROM pg_database WHERE datname = 'shop'")
+	s := fsm.NewState()
+	s.Groups[0] = fsm.Group{Host: fsm.HostNeeds{Needs: []fsm.HostNeed{
+		{Kind: fsm.NeedICULocale, Name: "en", Version: "1", Users: "a default that the server has compared"},
+		{Kind: fsm.NeedICULocale, Name: "de", Version: "1", Database: shop, Collation: 99999, Users: "shop"},
+	}}}
+	k := New(Config{Instance: p.Instance, State: func() *fsm.State { return s }}).Host
+	now := time.Now()
+	_, err := k.check(p.Ctx(), s.Groups[0].Host.Needs, now)
+	require.Error(t, err)
+	fault, err := k.checkForElection(p.Ctx(), now.Add(firstCheckLimit))
+	require.NoError(t, err)
+	require.Contains(t, fault.String(), "in shop has version 1, but this host provides version unknown")
+
+	p.SQL("ALTER DATABASE shop ALLOW_CONNECTIONS true")
+	_, err = k.check(p.Ctx(), s.Groups[0].Host.Needs, now)
+	require.NoError(t, err)
+	fault, err = k.checkForElection(p.Ctx(), now.Add(firstCheckLimit))
+	require.NoError(t, err)
+	require.Zero(t, fault)
+}
+
+func TestAnotherOrderOfCUTF8NeedsAnElection(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE DATABASE shop TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C.UTF-8'")
+	s := fsm.NewState()
+	s.Cluster.ActiveProtocol = fsm.HostNeedsProtocol
+	startAgent := func() *HostKeeper {
+		return New(Config{
+			Instance: p.Instance, State: func() *fsm.State { return s },
+			Submit: func(_ context.Context, c fsm.Command) (fsm.Result, error) {
+				s.Groups[0] = fsm.Group{Host: c.(fsm.HostNeedsObserved).Host}
+				return fsm.Result{OK: true}, nil
+			},
+		}).Host
+	}
+	serve := func(epoch uint64) (order string) {
+		k := startAgent()
+		for range 2 {
+			seen := hostObservation{postmaster: 1, openIn: pgtest.Epoch(epoch)}
+			require.NoError(t, k.update(p.Ctx(), seen, time.Now()))
+		}
+		recorded := s.Groups[0].Host
+		require.Empty(t, recorded.PrimaryFaults)
+		return recorded.Needs[slices.IndexFunc(recorded.Needs, isSortOrder)].Version
+	}
+	findFaults := func() fsm.Conditions {
+		k := startAgent()
+		require.NoError(t, k.update(p.Ctx(), hostObservation{postmaster: 1}, time.Now()))
+		return k.Faults()
+	}
+	first := serve(1)
+	require.NotEmpty(t, first)
+	require.Empty(t, findFaults())
+
+	needs := s.Groups[0].Host.Needs
+	needs[slices.IndexFunc(needs, isSortOrder)].Version = "former" // The host has been upgraded since the record.
+	require.Equal(t, "former", serve(1), "only the agent has restarted")
+	require.True(t, findFaults().Has(fsm.CollationMismatch))
+	require.Equal(t, first, serve(2))
+	require.Empty(t, findFaults())
 }
