@@ -298,6 +298,9 @@ var (
 			"the slot; copying is automatic, and can take a minute or more; a standby site gets copies only in a "+
 			"site switchover", slots)
 	})
+	TooManySlots = coded.Declare1(conditionCode("too_many_slots", "slots"), func(slots arg[string]) string {
+		return describeExcessSlots(string(slots))
+	})
 	SubscriptionsAsync = coded.Declare1(conditionCode("subscriptions_async", "slots"), func(
 		subscriptions arg[string],
 	) string {

@@ -300,6 +300,9 @@ var (
 		return fmt.Sprintf("a subscriber is copying tables with these slots: %s; retry when it has finished, or use "+
 			"--force to switch over without the slots", slots)
 	})
+	ReasonExcessSlots = coded.Declare1(reasonCode("excess_slots"), func(slots arg[string]) string {
+		return describeExcessSlots(string(slots)) + ", or use --force to switch over without them"
+	})
 	ReasonMetadataPending = coded.Declare1(reasonCode("metadata_pending"), func(why arg[Reason]) string {
 		return "could not update all rows of pg_dist_node while clients were paused (Matriarch will retry): " +
 			string(why)

@@ -296,8 +296,30 @@ func withoutSlot(slots []Slot, name string) []Slot {
 	return slices.DeleteFunc(slices.Clone(slots), func(s Slot) bool { return s.Name == name })
 }
 
-// maxOtherSlots limits Group.OtherSlots, to which any role with the attribute REPLICATION can add.
-const maxOtherSlots = 100
+// MaxOtherSlots limits Group.OtherSlots, to which any role with the attribute REPLICATION can add.
+const MaxOtherSlots = 1000
+
+// formerMaxOtherSlots replaces MaxOtherSlots before SlotCopiesProtocol.
+const formerMaxOtherSlots = 100
+
+// ListExcessSlots returns the names of the given logical slots for which the group's list has no room.
+func (g Group) ListExcessSlots(slots []Slot) (names []string) {
+	if len(g.OtherSlots) < MaxOtherSlots {
+		return nil
+	}
+	listed := g.ListSlots()
+	for _, s := range slots {
+		if _, isListed := findSlot(listed, s.Name); s.Type == Logical && !isListed && !s.IsForTableSync() {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}
+
+func describeExcessSlots(names string) string {
+	return fmt.Sprintf("at most %d logical slots are copied, so a change of primary would lose these: %s; drop unused "+
+		"slots", MaxOtherSlots, names)
+}
 
 // SlotsObserved is the command with which a primary reports all its slots, except those of Matriarch and Citus.
 type SlotsObserved struct {
@@ -314,7 +336,7 @@ func (c SlotsObserved) apply(e transition) Result {
 	if r := checkLeaseHolder(e, g, c.Epoch); !r.OK {
 		return r
 	}
-	next := c.update(g)
+	next := c.update(g, e.Cluster.ActiveProtocol)
 	for i, s := range next.Slots {
 		if s.WasLost() && !g.Slots[i].WasLost() {
 			e.record(g, Event{Kind: EventSlotLost, Subject: s.Name})
@@ -324,16 +346,16 @@ func (c SlotsObserved) apply(e transition) Result {
 }
 
 // Changes reports whether the command would change the group's slots.
-func (c SlotsObserved) Changes(g Group) bool {
+func (c SlotsObserved) Changes(g Group, activeProtocol int) bool {
 	c.Slots = slices.Clone(c.Slots)
 	sanitizeStrings(reflect.ValueOf(&c).Elem()) // The state has the sanitized names of databases.
-	next := c.update(g)
+	next := c.update(g, activeProtocol)
 	return !slices.Equal(g.Slots, next.Slots) || !slices.Equal(g.OtherSlots, next.OtherSlots)
 }
 
 // update returns the group with the observed slots. A permanent slot that has disappeared is lost. Another one is
 // forgotten unless it is unsafe, because its consumer may drop it at any time.
-func (c SlotsObserved) update(g Group) Group {
+func (c SlotsObserved) update(g Group, activeProtocol int) Group {
 	g.Slots = slices.Clone(g.Slots)
 	for i, s := range g.Slots {
 		observed, exists := findSlot(c.Slots, s.Name)
@@ -344,13 +366,17 @@ func (c SlotsObserved) update(g Group) Group {
 			g.Slots[i].Unsafe = &SlotFork{Epoch: c.Epoch, Lost: true}
 		}
 	}
+	limit := MaxOtherSlots
+	if activeProtocol < SlotCopiesProtocol {
+		limit = formerMaxOtherSlots
+	}
 	var others []Slot
 	for _, s := range slices.Concat(g.OtherSlots, c.Slots) {
 		observed, _ := findSlot(c.Slots, s.Name)
 		permanent, isPermanent := findSlot(g.Slots, s.Name)
 		_, isListed := findSlot(others, s.Name)
 		isOther := observed.Type == Logical && (!isPermanent || permanent.Gone)
-		if (isOther || s.IsUnsafe()) && !isListed && len(others) < maxOtherSlots {
+		if (isOther || s.IsUnsafe()) && !isListed && len(others) < limit {
 			if isOther {
 				s.Database, s.Plugin = observed.Database, observed.Plugin
 			}

@@ -275,13 +275,21 @@ func TestOtherSlotsAreLostBeforeProtocol4(t *testing.T) {
 
 func TestOtherSlotsAreBounded(t *testing.T) {
 	observed := SlotsObserved{Epoch: ep(1)}
-	for i := range 2 * maxOtherSlots {
+	for i := range MaxOtherSlots + 1 {
 		observed.Slots = append(observed.Slots, Slot{Name: fmt.Sprint("s", i), Type: Logical, Database: "a\x1bb"})
 	}
-	s, _ := applyAll(t, stateWithSlots(t, 170002), observed)
-	if g := s.Groups[0]; len(g.OtherSlots) != maxOtherSlots || observed.Changes(g) {
-		t.Errorf("%d slots; the primary would report them again: %t", len(g.OtherSlots), observed.Changes(g))
-	}
+	s := stateWithSlots(t, 170002)
+	s.Cluster.ActiveProtocol = SlotCopiesProtocol - 1
+	s, _ = applyAll(t, s, observed)
+	require.Len(t, s.Groups[0].OtherSlots, formerMaxOtherSlots)
+	require.False(t, observed.Changes(s.Groups[0], SlotCopiesProtocol-1), "the primary would report them again")
+
+	s.Cluster.ActiveProtocol = SlotCopiesProtocol
+	require.True(t, observed.Changes(s.Groups[0], SlotCopiesProtocol))
+	s, _ = applyAll(t, s, observed)
+	require.Len(t, s.Groups[0].OtherSlots, MaxOtherSlots)
+	require.False(t, observed.Changes(s.Groups[0], SlotCopiesProtocol), "the primary would report them again")
+	require.Equal(t, []string{"s1000"}, s.Groups[0].ListExcessSlots(observed.Slots))
 	if _, res := applyAll(t, s, SlotsObserved{Epoch: ep(7)}); res.OK {
 		t.Error("a node without the lease has changed the slots")
 	}

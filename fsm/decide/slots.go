@@ -436,9 +436,13 @@ func (c slotCase) advanceTarget() fsm.LSN {
 // hot_standby_feedback protects the rows now, and the copy has reached the position from which the primary's own slot
 // protected them until the feedback began.
 func (c slotCase) copyBecameUsable() bool {
-	protected, isKnown := c.Protected[c.Slot.Name]
-	return c.isLogical() && c.Feedback && isKnown && !slices.Contains(c.Ready, c.Slot.Name) &&
-		c.Local.Confirmed >= protected
+	return c.isLogical() && c.WouldCompleteCopy(c.Slot.Name, c.Local.Confirmed)
+}
+
+// WouldCompleteCopy reports whether a standby's copy of a logical slot is not ready yet, and would be at a position.
+func (v SlotView) WouldCompleteCopy(name string, position fsm.LSN) bool {
+	protected, isKnown := v.Protected[name]
+	return v.Feedback && isKnown && !slices.Contains(v.Ready, name) && position >= protected
 }
 
 // ListUsableCopies returns the names of a standby's logical slots that their consumers could use after a promotion.
@@ -507,6 +511,10 @@ func CheckSlotCopies(v SlotView) fsm.Condition {
 // CheckPrimarySlots returns the problems with a primary's replication slots, such as lost slots or idle unmanaged
 // slots. The argument memberPrefix begins the names of the slots that Matriarch creates for members.
 func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
+	g := fsm.Group{Slots: v.Wanted, OtherSlots: v.Others}
+	if names := g.ListExcessSlots(ListForeignSlots(v.Local, memberPrefix)); len(names) > 0 {
+		found.Add(fsm.TooManySlots.With(message.List(names)))
+	}
 	for _, s := range PlanSlots(v) {
 		if s.Do == SlotReport {
 			found.Add(s.Condition(s.Slot.Name))

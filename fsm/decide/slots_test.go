@@ -374,6 +374,21 @@ func TestSlotConditions(t *testing.T) {
 	}
 }
 
+func TestSlotBeyondTheLimitIsReported(t *testing.T) {
+	v := SlotView{Primary: true, Local: observed(slot(cdc, 1, active))}
+	require.Empty(t, CheckPrimarySlots(v, "m_"))
+	v.Others = slices.Repeat([]fsm.Slot{{Name: "other", Type: fsm.Logical}}, fsm.MaxOtherSlots)
+	require.Equal(t, fsm.Conditions{fsm.TooManySlots.With("cdc")}, CheckPrimarySlots(v, "m_"))
+}
+
+func TestOnlyTheAdvanceThatCompletesACopyIsProgress(t *testing.T) {
+	v := SlotView{Feedback: true, Protected: map[string]fsm.LSN{"cdc": 5}}
+	require.False(t, v.WouldCompleteCopy("cdc", 4))
+	require.True(t, v.WouldCompleteCopy("cdc", 5))
+	v.Ready = []string{"cdc"}
+	require.False(t, v.WouldCompleteCopy("cdc", 6), "a busy consumer would keep a stop waiting forever")
+}
+
 // TestPlanSlotsIsSafe checks that no plan changes an active or unmanaged slot, advances a slot beyond the primary's
 // slot or the replay position, or recreates a logical slot.
 func TestPlanSlotsIsSafe(t *testing.T) {

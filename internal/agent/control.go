@@ -44,7 +44,7 @@ func (c *controlPlane) topology(s *fsm.State) Topology {
 		Backups: settings.Backups, ClosedByDefault: settings.ClosedByDefault,
 		Incarnation: s.Cluster.Incarnation, Index: s.Index, SlotsTTL: settings.MemberSlotsTTL,
 		SiteFailover: s.Cluster.Sites.Failover.Incarnation, TakeoverStage: s.Cluster.Takeover.Stage,
-		LastRestorePoint: lastPoint,
+		LastRestorePoint: lastPoint, ActiveProtocol: s.Cluster.ActiveProtocol,
 	}
 }
 
@@ -119,6 +119,7 @@ type Topology struct {
 	Parameters fsm.Parameters   // what operators have set for this node's server
 	Backups    fsm.Backups
 
+	ActiveProtocol   int
 	TakeoverStage    fsm.TakeoverStage
 	LastRestorePoint time.Time // of the scheduled ones; zero if there is none
 

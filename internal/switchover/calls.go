@@ -34,6 +34,6 @@ var AwaitLockHolders = rpc.Declare(rpc.Call[time.Duration, []pgmanager.LockHolde
 
 // SlotCopies is the answer to CopySlots.
 type SlotCopies struct {
-	Usable          []string `json:"usable,omitempty"` // the copies that would work after a promotion
-	FetchedSegments int64    `json:"fetched_segments"` // grows while the standby fetches the WAL of other slots
+	Usable   []string `json:"usable,omitempty"` // the copies that would work after a promotion
+	Progress int64    `json:"progress"`         // grows while the standby fetches WAL for its copies, or completes them
 }

@@ -145,7 +145,7 @@ func (h *Handover) whileAdvancing(ctx context.Context, work func(context.Context
 type Progress struct {
 	Checkpoint    pgmanager.CheckpointProgress
 	Replayed      int64 // the bytes that a switchover's lagging candidate has replayed
-	SlotCopySteps int64 // grows while a standby fetches WAL or restarts for its copies of logical slots
+	SlotCopySteps int64 // grows while a standby advances with its copies of logical slots
 }
 
 // ReadProgress returns the progress of the handover, or of the shutdown that follows. It accesses no disk.

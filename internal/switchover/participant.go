@@ -25,7 +25,7 @@ func HandleCalls(r *rpc.Router, pg *pgmanager.Instance, requestSlotCopies func(f
 	WaitReplay.Handle(r, participant{pg}.awaitPosition)
 	AwaitLockHolders.Handle(r, pg.Server.AwaitLockHolders)
 	CopySlots.Handle(r, func(_ context.Context, e fsm.Epoch) (copies SlotCopies, _ error) {
-		copies.Usable, copies.FetchedSegments = requestSlotCopies(e)
+		copies.Usable, copies.Progress = requestSlotCopies(e)
 		return copies, nil
 	})
 }

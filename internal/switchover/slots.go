@@ -52,6 +52,9 @@ func (pl Planner) checkSlots(ctx context.Context, s *fsm.State, g fsm.Group) err
 	if names := g.ListUnprotectedSlots(slots); len(names) > 0 && s.Cluster.ActiveProtocol < fsm.SlotCopiesProtocol {
 		return refusal{fsm.ReasonSlotsUnprotected.With(message.List(names))}
 	}
+	if names := g.ListExcessSlots(slots); len(names) > 0 {
+		return refusal{fsm.ReasonExcessSlots.With(message.List(names))}
+	}
 	var names []string
 	for _, slot := range slots {
 		if slot.IsForTableSync() {
@@ -127,7 +130,7 @@ func countCopySteps(ctx context.Context, sender rpc.Sender, standby fsm.Node, st
 	var progress copyProgress
 	for poll.Sleep(ctx, copyWatchInterval) {
 		copies, _ := CopySlots.Send(ctx, sender, standby, fsm.Epoch{}) // The zero epoch requests no copy.
-		if raise(&progress.fetchedSegments, copies.FetchedSegments) {
+		if raise(&progress.copies, copies.Progress) {
 			steps.Add(1)
 		}
 		st, err := admin.Status.Send(ctx, sender, standby, rpc.None{})
@@ -139,7 +142,7 @@ func countCopySteps(ctx context.Context, sender rpc.Sender, standby fsm.Node, st
 
 // copyProgress has the highest values that a standby has reached while it copies logical slots.
 type copyProgress struct {
-	fetchedSegments, written, diskWrites, replayed, position int64
+	copies, written, diskWrites, replayed, position int64
 
 	states       []fsm.NodeState // the states of its restart so far
 	hasRestarted bool

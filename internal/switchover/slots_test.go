@@ -32,7 +32,7 @@ func TestFetchAndFirstRestartAreProgress(t *testing.T) {
 			if !e.IsZero() {
 				t.Error("watching a standby has requested copies")
 			}
-			return SlotCopies{FetchedSegments: current.Load().fetched}, nil
+			return SlotCopies{Progress: current.Load().fetched}, nil
 		})
 		admin.Status.Handle(router, func(context.Context, rpc.None) (view.Status, error) {
 			o := current.Load()

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
@@ -37,6 +38,7 @@ type SlotManager struct {
 	server
 	conf      *Configurator
 	retention retentionTracker // Only ReconcileSlots uses this field.
+	caughtUp  atomic.Int64     // how many new copies have been advanced far enough to become usable
 
 	mu            sync.Mutex
 	boundsEpoch   fsm.Epoch            // the epoch in which bounds was collected
@@ -99,7 +101,7 @@ func (m *SlotManager) ReconcileSlots(
 	if err != nil {
 		return nil, errors.Join(idleErr, markErr, err)
 	}
-	commands, err = m.executeSlotSteps(ctx, agentCtx, t.Group, primary, v)
+	commands, err = m.executeSlotSteps(ctx, agentCtx, t, primary, v)
 	return commands, errors.Join(idleErr, markErr, err)
 }
 
@@ -118,8 +120,8 @@ func (m *SlotManager) addSharedSlots(v *decide.SlotView) (err error) {
 }
 
 // RequestCopies makes this standby copy the missing logical slots without the usual delay. It returns the copies that
-// are usable after the primary of epoch e, and a counter that grows while the standby fetches WAL for the others.
-// The zero epoch only reads that counter.
+// are usable after the primary of epoch e, and a counter that grows while the standby fetches WAL for the others,
+// or completes them. The zero epoch only reads that counter.
 func (m *SlotManager) RequestCopies(e fsm.Epoch) (usable []string, progress int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -129,7 +131,7 @@ func (m *SlotManager) RequestCopies(e fsm.Epoch) (usable []string, progress int6
 	if m.usableEpoch == e {
 		usable = m.usable
 	}
-	return usable, m.pg.Slots.CountFetchedSegments()
+	return usable, m.pg.Slots.CountFetchedSegments() + m.caughtUp.Load() + int64(len(m.usable))
 }
 
 // ListMissingSlots returns the names of the group's logical slots that the running server does not have.
@@ -257,8 +259,9 @@ func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, r
 // returns the Raft commands that record the results. A failure on one slot does not stop the work on other slots.
 // Creating or advancing a logical slot can take long, so it runs under agentCtx instead of ctx.
 func (m *SlotManager) executeSlotSteps(
-	ctx, agentCtx context.Context, g fsm.Group, primary fsm.Node, v decide.SlotView,
+	ctx, agentCtx context.Context, t agent.Topology, primary fsm.Node, v decide.SlotView,
 ) (commands []fsm.Command, _ error) {
+	g := t.Group
 	var errs []error
 	var copies, logicalAdvances []decide.SlotStep
 	// The loss of a slot that copies a table needs no report: its subscription fails, or copies the table again.
@@ -309,10 +312,14 @@ func (m *SlotManager) executeSlotSteps(
 	m.mu.Unlock()
 	errs = append(errs, m.prepareCopies(agentCtx, g.Epoch, primary, v, copies))
 	for _, s := range logicalAdvances { // They come last, because the other steps would be outdated after a long one.
-		errs = append(errs, m.advanceLogicalSlot(agentCtx, g.Epoch, s))
+		err := m.advanceLogicalSlot(agentCtx, g.Epoch, s)
+		if err == nil && v.WouldCompleteCopy(s.Slot.Name, s.To) {
+			m.caughtUp.Add(1)
+		}
+		errs = append(errs, err)
 	}
 	observed := fsm.SlotsObserved{Group: g.ID, Epoch: g.Epoch, Slots: remaining}
-	if v.Primary && observed.Changes(g) {
+	if v.Primary && observed.Changes(g, t.ActiveProtocol) {
 		commands = append(commands, observed)
 	}
 	return commands, errors.Join(errs...)
