@@ -62,6 +62,7 @@ func CheckElectionQuorum(
 	if hasShutdownCheckpoint {
 		sets = since
 	}
+	recruited = addLastPromoted(g, recruited)
 	for _, p := range sets {
 		if !intersectsEveryQuorum(p, recruited) {
 			return false, explainMissingStandbys(s, p, recruited)
@@ -88,6 +89,21 @@ func lastWriter(g fsm.Group) fsm.NodeID {
 		return ""
 	}
 	return g.LastPromotion().Holder
+}
+
+// addLastPromoted counts the last promoted node as present if the primary before it has answered. That node belongs to
+// no set of its own lease. It has acknowledged only the commits of earlier primaries, and its predecessor has them all.
+func addLastPromoted(g fsm.Group, recruited []fsm.NodeID) []fsm.NodeID {
+	g = g.UpToLastPromotion()
+	last, isPromoted := g.LastGrant()
+	if !isPromoted || g.Shutdown != nil {
+		return recruited
+	}
+	g.Grants = g.Grants[:len(g.Grants)-1]
+	if !slices.Contains(recruited, g.LastPromotion().Holder) {
+		return recruited
+	}
+	return append(slices.Clone(recruited), last.Holder)
 }
 
 // activeSyncSets returns all synchronous standby sets that an election must satisfy. The second result has only the

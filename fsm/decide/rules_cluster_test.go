@@ -1187,6 +1187,23 @@ func TestElectionAfterFalseStandbyNeedsLastPrimary(t *testing.T) {
 	require.True(t, hasQuorum("a"))
 }
 
+func TestFormerPrimaryStandsInForLostSuccessor(t *testing.T) {
+	g := fsm.Group{
+		LastHolder: "b",
+		Grants:     []fsm.Grant{{Epoch: ep(1), Holder: "a", Timeline: 1}, {Epoch: ep(2), Holder: "b", Timeline: 2}},
+		Sync:       fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c"), fsm.NewSyncSet(1, "c")}},
+	}
+	hasQuorum := func(recruited ...fsm.NodeID) bool {
+		ok, _ := CheckElectionQuorum(fsm.NewState(), g, []fsm.NodeID{"a", "b", "c"}, recruited, false)
+		return ok
+	}
+	require.True(t, hasQuorum("a", "c"))
+	require.False(t, hasQuorum("a"), "c may have acknowledged a commit of b")
+	require.False(t, hasQuorum("c"), "b may have acknowledged a commit of a")
+	hadFalseStandby(&g)
+	require.False(t, hasQuorum("a", "c"))
+}
+
 func atNewAddress(r Recruit) Recruit {
 	r.PromotionObstacle = fsm.CannotPromote.With("its advertised address is not recorded yet", false, false)
 	return r

@@ -42,6 +42,7 @@ bool isLeaseValid = true;   /* The lease is held, and not revoked. */
 byte epoch = 1;
 byte holder = 0;            /* This is LastHolder, and also Lease.Holder unless the lease is free. */
 byte lastPromoted = 0;      /* This is LastPromotion().Holder. */
+byte predecessor = 0;       /* This is the holder of the promotion before that one. */
 byte recorded = BIT(1);     /* These epochs have a timeline in Grants. */
 int sets = BIT(SET(1, 6));  /* This is Sync.Sets. */
 byte target = SET(1, 6);    /* This is Sync.Target(). */
@@ -72,7 +73,7 @@ byte commits;
 byte acknowledged;
 
 /* These variables have a meaning only within one step. */
-hidden byte i, behind, cover, isAllowed;
+hidden byte i, behind, present, cover, isAllowed;
 
 /* The search prints each goal when it first reaches it. run.sh requires all of them, so a stuck model cannot pass. */
 hidden byte isReached[8];
@@ -202,17 +203,18 @@ inline recruit(m) {
 	CONTAINS(answer[w], answer[holder] & (PROMOTION(epoch) - 1)))
 
 /*
- * This is GroupFacts.hasAllCommits with CheckElectionQuorum and lastWriter, for candidate w. The members in the mask
- * "ignored" do not count. The result is in isAllowed.
+ * This is GroupFacts.hasAllCommits with CheckElectionQuorum, lastWriter and addLastPromoted, for candidate w. The
+ * members in the mask "ignored" do not count. The result is in isAllowed.
  */
 inline checkCandidate(w, ignored) {
 	behind = 0;
 	for (i : 0 .. 2) {
 		behind = behind | (COUNTS(i) && answer[i] <= answer[w] && !HAS(ignored, i) -> BIT(i) : 0)
 	}
+	present = behind | (STANDS_IN(w) -> BIT(holder) : 0) | (HAS(behind, predecessor) -> BIT(lastPromoted) : 0);
 	isAllowed = true;
 	for (i : 0 .. LAST_SET) {
-		isAllowed = isAllowed && (!HAS(sets, i) || INTERSECTS(behind | (STANDS_IN(w) -> BIT(holder) : 0), i))
+		isAllowed = isAllowed && (!HAS(sets, i) || INTERSECTS(present, i))
 	}
 	isAllowed = isAllowed || HAS(behind, holder) || HAS(behind, lastPromoted) && !HAS(sets, 0)
 }
@@ -304,6 +306,7 @@ inline recordPromotion() {
 #else
 	isFollowable[holder] = primary[holder] == epoch && isLeaseValid;
 #endif
+	predecessor = lastPromoted;
 	lastPromoted = holder
 }
 
@@ -370,6 +373,7 @@ inline resetUnusedValues() {
 		sets = 0;
 		target = 0;
 		recorded = 0;
+		predecessor = 0;
 		lastPromoted = 0
 	:: else
 	fi
