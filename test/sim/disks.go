@@ -10,9 +10,22 @@ import (
 
 // diskHang is the state of a disk that accepts writes but does not complete them.
 type diskHang struct {
-	allFiles bool // The hang affects all of PostgreSQL's files, not only the WAL.
-	done     chan struct{}
+	volumes volumeSet
+	done    chan struct{}
 }
+
+// volumeSet is a set of a server's file systems.
+type volumeSet int
+
+const (
+	walVolume volumeSet = 1 << iota
+	dataVolume
+	tablespaceVolume
+	allVolumes = walVolume | dataVolume | tablespaceVolume
+)
+
+// affects reports whether one of the volumes hangs. The receiver may be nil.
+func (h *diskHang) affects(volumes volumeSet) bool { return h != nil && h.volumes&volumes != 0 }
 
 // diskUsage says how full PostgreSQL's disk is.
 type diskUsage int
@@ -25,12 +38,6 @@ const (
 
 // pendingWrite is a write that was in progress when the disk hung. It may reach the disk even if its process is killed.
 type pendingWrite struct{ land func() }
-
-// hangDisk hangs the WAL disk, or all of PostgreSQL's disks. Sessions and walsenders can still read flushed data. The
-// mutex is held.
-func (m *machine) hangDisk(whole bool) {
-	m.hung = &diskHang{allFiles: whole, done: make(chan struct{})}
-}
 
 // recoverDisk ends a disk hang. If the server was killed meanwhile, some of its pending writes may reach the disk, but
 // none is acknowledged. The mutex is held.
@@ -58,11 +65,21 @@ func (m *machine) recoverDisk() {
 	p.reap()
 }
 
-// dataDiskResponds reports whether files other than the WAL can be written.
-func (m *machine) dataDiskResponds() bool { return m.hung == nil || !m.hung.allFiles }
+// dataDiskResponds reports whether the data directory can be written.
+func (m *machine) dataDiskResponds() bool { return !m.hung.affects(dataVolume) }
 
 // canFlush reports whether the WAL disk responds. The model's WAL contains only flushed records.
-func (p *proc) canFlush() bool { return p.m.hung == nil }
+func (p *proc) canFlush() bool { return !p.m.hung.affects(walVolume) }
+
+// awaitTables waits until a client's tables can be extended. They are in the data directory and in a tablespace. A hang
+// that includes the WAL is left to the flush. The mutex is held.
+func (p *proc) awaitTables() error {
+	return p.await(p.ctx, func() bool {
+		isBlocked := p.m.hung != nil && p.canFlush()
+		p.blockedOnDisk = p.blockedOnDisk || isBlocked
+		return !isBlocked
+	})
+}
 
 // awaitFlush waits until WAL can be flushed. Canceling ctx releases the caller, but the simulated process remains in
 // uninterruptible sleep. The mutex is held.
@@ -116,7 +133,7 @@ func (h executor) ReadActivity() fsm.ServerActivity {
 	defer h.s.w.mu.Unlock()
 	p := h.s.proc
 	return fsm.ServerActivity{
-		WALDiskWrites:    h.s.m.countDiskWrites(h.s.m.hung != nil),
+		WALDiskWrites:    h.s.m.countDiskWrites(h.s.m.hung.affects(walVolume)),
 		IsWaitingForDisk: p != nil && (p.slowFlushes > 0 || p.blockedOnDisk),
 	}
 }
@@ -154,11 +171,21 @@ func (n *nemesis) hangWALDisk(m *machine) {
 	n.later(long, func() { n.endDiskHang(m); n.release(m) })
 }
 
+// startDiskHang hangs the WAL disk, or all of PostgreSQL's disks.
 func (n *nemesis) startDiskHang(m *machine, whole bool) {
+	volumes := walVolume
+	if whole {
+		volumes = allVolumes
+	}
+	n.hangVolumes(m, volumes)
+}
+
+// hangVolumes blocks all writes to some volumes. Sessions and walsenders can still read flushed data.
+func (n *nemesis) hangVolumes(m *machine, volumes volumeSet) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	n.w.lastFault = time.Now()
-	m.hangDisk(whole)
+	m.hung = &diskHang{volumes: volumes, done: make(chan struct{})}
 }
 
 func (n *nemesis) endDiskHang(m *machine) {

@@ -208,6 +208,9 @@ func (h executor) Probe(ctx context.Context, flushesWAL bool, connected func()) 
 	}
 	defer h.leave()
 	p, err := h.awaitServer(ctx)
+	if err == nil {
+		err = p.await(ctx, p.isPostmasterWorking)
+	}
 	if err != nil {
 		return fsm.HealthCheck{Failed: true, Text: err.Error()}
 	}
@@ -249,7 +252,7 @@ func (h executor) Disks(writes bool) []fsm.Disk {
 	h.s.w.mu.Lock()
 	hung, usage := h.s.m.hung, h.s.m.diskUsage
 	h.s.w.mu.Unlock()
-	if hung != nil && (hung.allFiles || writes) {
+	if hung.affects(dataVolume) || hung != nil && writes {
 		<-hung.done
 	}
 	h.g.pass()

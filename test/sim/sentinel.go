@@ -134,7 +134,7 @@ func (p *proc) quit(why string) {
 	}
 	p.w.mu.Lock()
 	defer p.w.mu.Unlock()
-	if p.await(p.ctx, always) == nil {
+	if p.await(p.ctx, p.isPostmasterWorking) == nil {
 		p.kill(why)
 	}
 }

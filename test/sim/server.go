@@ -57,6 +57,7 @@ type proc struct {
 	pendingWrites    []*pendingWrite // the writes of such processes
 	suspended        bool            // All processes have received SIGSTOP.
 	suspendedByAgent bool            // The agent has sent SIGSTOP, because the read lease has ended.
+	isPostmasterHung bool            // The postmaster hangs without a signal, and the other processes work.
 	maxReserved      fsm.Timeline    // A promotion chooses a higher number.
 	ready            bool            // answers connections
 	primary          bool
@@ -173,6 +174,8 @@ func (p *proc) awaitInKernel(ctx context.Context, ok func() bool) error {
 
 func always() bool { return true }
 
+func (p *proc) isPostmasterWorking() bool { return !p.isPostmasterHung }
+
 // recovery simulates the startup process. It opens the port, replays WAL and keeps a walreceiver running.
 func (p *proc) recovery() {
 	if sleep(p.ctx, p.w.randDuration(10*time.Millisecond, 150*time.Millisecond)) != nil {
@@ -269,7 +272,7 @@ func (p *proc) serve(c net.Conn) {
 		return
 	}
 	p.w.mu.Lock()
-	if p.await(p.ctx, always) != nil {
+	if p.await(p.ctx, p.isPostmasterWorking) != nil {
 		p.w.mu.Unlock()
 		return
 	}
@@ -307,6 +310,11 @@ func (p *proc) commit(ctx context.Context, value uint64) error {
 	if p.m.diskUsage == diskFull {
 		p.kill("No space left on device")
 		return errGone
+	}
+	if value != 0 { // Matriarch's own commits use no table.
+		if err := p.awaitTables(); err != nil {
+			return err
+		}
 	}
 	d, at := p.s.dir, 0
 	p.w.lastID++

@@ -69,7 +69,7 @@ func (p *proc) shutdown() {
 	}
 	p.w.mu.Lock()
 	defer p.w.mu.Unlock()
-	written := func() bool { return p.canFlush() && len(p.pendingWrites) == 0 }
+	written := func() bool { return p.m.hung == nil && len(p.pendingWrites) == 0 }
 	if p.awaitFlush(p.ctx) != nil || p.await(p.ctx, written) != nil {
 		return
 	}
