@@ -65,12 +65,12 @@ func (w *serverWatch) show(st view.Status) {
 	if st.State != nil && st.State.Groups[replayer.Group].Lease.Holder == st.Node {
 		replayer, _ = FindLaggingCandidate(st.State, replayer.Group)
 	}
-	now.replayed = replayer.Report.Replayed
 	switch {
 	case st.Checkpoint.IsAwaited:
 		stats := progress.Stats{Activity: "writing a checkpoint", Done: st.Checkpoint.Written}
 		w.r.ShowProgress(progress.Task{Name: st.Name, Stats: w.meter.Measure(time.Now(), stats)})
-	case replayer.Report.ToReplay > 0:
+	case replayer.Report.ToReplay > 0: // No replay excuses a checkpoint that stands still.
+		now.replayed = replayer.Report.Replayed
 		w.r.ShowProgress(progress.Task{Name: replayer.Name, Stats: progress.OfReport(replayer.Report)})
 	default:
 		w.r.ShowProgress()

@@ -68,3 +68,18 @@ func TestSwitchoverWaitsWhileCheckpointAdvances(t *testing.T) {
 		})
 	}
 }
+
+func TestReplayDoesNotExcuseStalledCheckpoint(t *testing.T) {
+	w := (&Runner{}).watchServer()
+	observe := func(isCheckpointAwaited bool, replayed int64) serverProgress {
+		w.show(view.Status{
+			State:      fsm.NewState(),
+			Node:       "a",
+			Self:       &view.Self{Report: fsm.Report{Replayed: replayed, ToReplay: 10}},
+			Checkpoint: pgmanager.CheckpointProgress{IsAwaited: isCheckpointAwaited},
+		})
+		return w.latest
+	}
+	require.Equal(t, observe(true, 1), observe(true, 2))
+	require.NotEqual(t, observe(false, 1), observe(false, 2))
+}

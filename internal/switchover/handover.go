@@ -150,11 +150,18 @@ type Progress struct {
 
 // ReadProgress returns the progress of the handover, or of the shutdown that follows. It accesses no disk.
 func (h *Handover) ReadProgress() Progress {
-	p := Progress{Checkpoint: h.PG.Checkpointer.ReadProgress(), SlotCopySteps: h.slotCopySteps.Load()}
-	if candidate, isBehind := ops.FindLaggingCandidate(h.Env.State(), h.Env.Group()); isBehind {
-		p.Replayed = candidate.Report.Replayed
+	candidate, _ := ops.FindLaggingCandidate(h.Env.State(), h.Env.Group())
+	return selectProgress(h.PG.Checkpointer.ReadProgress(), candidate.Report.Replayed, h.slotCopySteps.Load())
+}
+
+// selectProgress returns the signs of the work that the handover waits for. No standby's progress excuses this node's
+// checkpoint. Otherwise every possible candidate counts, because only the Raft leader knows its choice. That excuses
+// no other standby: the leader ends the switchover when its candidate stands still.
+func selectProgress(checkpoint pgmanager.CheckpointProgress, replayed, slotCopySteps int64) Progress {
+	if checkpoint.IsAwaited {
+		return Progress{Checkpoint: checkpoint}
 	}
-	return p
+	return Progress{Replayed: replayed, SlotCopySteps: slotCopySteps}
 }
 
 // warnOfUnloggedTables logs the unlogged tables, which will be empty after a switchover.

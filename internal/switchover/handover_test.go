@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/local/env"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops"
+	"matriarch/pgmanager"
 )
 
 func TestStoppingPrimaryRetriesAbortedSwitchover(t *testing.T) {
@@ -57,4 +58,11 @@ func TestStoppingPrimaryRetriesAbortedSwitchover(t *testing.T) {
 			require.ErrorIs(t, err, tc.results[attempts-1], name)
 		})
 	}
+}
+
+func TestStandbysDoNotExcuseStalledCheckpoint(t *testing.T) {
+	stalled, none := pgmanager.CheckpointProgress{IsAwaited: true, Written: 1}, pgmanager.CheckpointProgress{}
+	require.Equal(t, selectProgress(stalled, 1, 1), selectProgress(stalled, 2, 2))
+	require.NotEqual(t, selectProgress(none, 1, 1), selectProgress(none, 2, 1))
+	require.NotEqual(t, selectProgress(none, 1, 1), selectProgress(none, 1, 2))
 }
