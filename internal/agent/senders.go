@@ -24,6 +24,7 @@ type senderTracker struct {
 
 	waitingCommit   string    // identifies the oldest commit that waits for a standby; empty if there is none
 	waitBegan       walFlush  // the newest flush when that commit was first seen
+	waitSeenAt      time.Time // when that commit was first seen
 	replayAwaitedAt time.Time // when a commit last waited for a standby's replay
 
 	slowStandby fsm.NodeID // the standby that has recently delayed commits, if any
@@ -113,7 +114,7 @@ func (t *senderTracker) update(v decide.View, g fsm.Group, o Observation) []deci
 			senders = append(senders, decide.Sender{Node: id})
 		}
 	}
-	if t.detectRemoteApply(o.OldestWaitingCommit, g.Sync) {
+	if t.detectRemoteApply(o.OldestWaitingCommit, g.Sync, now) {
 		t.replayAwaitedAt = now
 	}
 	for i, s := range senders {
@@ -163,7 +164,8 @@ func expectStandbysAt(promotionBegan, recordedAt time.Time) time.Time {
 const slowCommit = time.Second
 
 // trackSlowStandby notes the standby that commits wait for, if it is slow but advances. With k required
-// acknowledgments, that is the k-th fastest member of the set.
+// acknowledgments, that is the k-th fastest member of the set. A lag alone proves nothing, because an overloaded agent
+// measures it too long, and a bulk load may commit nothing.
 func (t *senderTracker) trackSlowStandby(senders []decide.Sender, set fsm.SyncSet, now time.Time) {
 	members := slices.DeleteFunc(slices.Clone(senders), func(s decide.Sender) bool {
 		return !s.Streaming || !set.Has(s.Node)
@@ -172,7 +174,7 @@ func (t *senderTracker) trackSlowStandby(senders []decide.Sender, set fsm.SyncSe
 	if !set.Has(t.slowStandby) || now.Sub(t.slowAt) > decide.SlownessLifetime {
 		t.slowStandby = ""
 	}
-	if set.K == 0 || len(members) < set.K {
+	if set.K == 0 || len(members) < set.K || t.waitingCommit == "" || now.Sub(t.waitSeenAt) < slowCommit {
 		return
 	}
 	for _, s := range members[set.K-1:] {
@@ -186,9 +188,10 @@ func (t *senderTracker) trackSlowStandby(senders []decide.Sender, set fsm.SyncSe
 
 // detectRemoteApply reports whether a commit still waits although all synchronous standbys had flushed it at the
 // previous observation. It must then wait for their replay. PostgreSQL does not show a session's synchronous_commit.
-func (t *senderTracker) detectRemoteApply(waitingCommit string, sync fsm.SyncState) bool {
+func (t *senderTracker) detectRemoteApply(waitingCommit string, sync fsm.SyncState, now time.Time) bool {
 	if waitingCommit == "" || waitingCommit != t.waitingCommit {
 		t.waitingCommit, t.waitBegan = waitingCommit, t.flushes.newest()
+		t.waitSeenAt = now
 		return false
 	}
 	lacksCommit := func(id fsm.NodeID) bool { return t.standbys[id].flush < t.waitBegan.lsn }

@@ -119,6 +119,12 @@ func TestSlowStandbyIsTheOneThatCommitsWaitFor(t *testing.T) {
 		var tracker senderTracker
 		set, now := fsm.NewSyncSet(tc.required, "a", "b", "c"), time.Now()
 		tracker.trackSlowStandby(tc.senders, set, now)
+		tracker.waitingCommit, tracker.waitSeenAt = "7", now
+		tracker.trackSlowStandby(tc.senders, set, now)
+		if tracker.slowStandby != "" {
+			t.Errorf("%s: %q is slow, although no commit has waited long", name, tracker.slowStandby)
+		}
+		tracker.trackSlowStandby(tc.senders, set, now.Add(slowCommit))
 		if tracker.slowStandby != tc.want {
 			t.Errorf("%s: got %q, want %q", name, tracker.slowStandby, tc.want)
 		}
