@@ -52,6 +52,7 @@ type explanation struct {
 	Name             string              `json:"name"`
 	Reason           string              `json:"reason"`
 	RevertedSettings string              `json:"reverted_settings,omitempty"` // PostgreSQL did not start with these
+	LastExit         string              `json:"last_exit,omitempty"`         // why PostgreSQL does not run
 	Since            time.Time           `json:"since,omitzero"`
 	Decisions        []agent.Decision    `json:"decisions,omitempty"` // oldest first
 	History          []view.HistoryEntry `json:"history,omitempty"`   // of a group, oldest first
@@ -98,6 +99,7 @@ func buildNodeExplanation(n fsm.Node, nodeStatus view.Status) (explanation, erro
 		Subject: n.Name, Answer: describeNode(n, nodeStatus), Rule: self.Rule, Name: self.Name,
 		Reason: self.Reason, RevertedSettings: self.Report.Conditions.Find(fsm.SettingsReverted).String(),
 		Since: self.Since, Decisions: self.PastDecisions,
+		LastExit: self.Report.Conditions.Find(fsm.ServerExited).String(),
 	}, nil
 }
 
@@ -189,6 +191,7 @@ func (e explanation) renderReasons(w tty.Stream) {
 	w.PlainItem("If the primary failed now: ", e.FailoverForecast)
 	render.Problems(w, view.Cluster{Problems: e.Problems}, true)
 	w.Item(tty.Yellow, "! ", e.RevertedSettings)
+	w.Item(tty.Yellow, "! ", e.LastExit)
 	w.PlainItem("Rule ", fmt.Sprintf("%s %s: %s", e.Rule, e.Name, e.Reason))
 	if !e.Since.IsZero() {
 		w.Linef("     since %s", render.Time(e.Since))
