@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
@@ -43,5 +44,37 @@ func TestMovedNodeIsElectedAfterItsAddressWasChecked(t *testing.T) {
 		require.False(t, mayWin())
 		time.Sleep(maxMoveWait)
 		require.True(t, mayWin(), "the election waits for a server that is down")
+	})
+}
+
+func TestWorkerAtAnotherGroupsAddressWaitsForCoordinator(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		stateWith := func(addresses ...string) *fsm.State {
+			s := fsm.NewState()
+			s.Cluster.Settings.Citus = true
+			for group, id := range []fsm.NodeID{"c", "w1", "w2", "w3"} {
+				s.Nodes[id] = fsm.Node{ID: id, Group: fsm.GroupID(group), Postgres: addresses[group]}
+			}
+			return s
+		}
+		var tracker moveTracker
+		check := func(hasCoordinatorAnswered, misroutes bool) {
+			rows := []citus.RowStatus{{Role: plan.RolePrimary, Answered: hasCoordinatorAnswered}}
+			tracker.onChecked(0, MetadataReport{Rows: []citus.Report{{Rows: rows, Misroutes: misroutes}}})
+		}
+		mayWin := func(id fsm.NodeID) bool { return tracker.findPromotionObstacle(time.Now(), id).Code == "" }
+		halfway := stateWith("a", "c", "displaced", "d")
+		tracker.onApplied(time.Now(), stateWith("a", "b", "c", "d"), halfway)
+		tracker.onApplied(time.Now(), halfway, stateWith("d", "c", "b", "new"))
+
+		check(false, false)
+		require.True(t, mayWin("c"), "the coordinator waits for itself")
+		require.True(t, mayWin("w3"), "no row has this worker's address")
+		time.Sleep(time.Hour)
+		require.False(t, mayWin("w1") || mayWin("w2"), "the coordinator may return with its old rows")
+		check(true, true)
+		require.False(t, mayWin("w1") || mayWin("w2"), "the coordinator's rows are still wrong")
+		check(true, false)
+		require.True(t, mayWin("w1") && mayWin("w2"))
 	})
 }
