@@ -33,6 +33,7 @@ type node struct {
 	dir        string
 	raft, data *disk
 	wal        *disk // nil unless the WAL has a disk of its own
+	tablespace *disk // nil unless the host has a disk for a tablespace
 	cgroup     cgroup
 	mu         sync.Mutex
 	off        bool // powered off, so the agent is not restarted
@@ -59,6 +60,20 @@ func (n *node) withBootID(args ...string) []string {
 	}
 	const script = `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`
 	return append([]string{"unshare", "--mount", "--propagation", "slave", "sh", "-c", script, n.bootIDFile()}, args...)
+}
+
+// tablespacePath is the tablespace's location, which is the same on all hosts.
+func (n *node) tablespacePath() string { return filepath.Join(filepath.Dir(n.dir), "tablespace") }
+
+// withTablespace returns a command line that runs args with the host's own disk at tablespacePath, if it has one.
+func (n *node) withTablespace(args ...string) []string {
+	if n.tablespace == nil {
+		return args
+	}
+	const script = `mkdir -p "$1" && install -d -o postgres -m 700 "$0" && mount --bind "$0" "$1" && shift && exec "$@"`
+	own := filepath.Join(n.tablespace.dir, "space")
+	return append([]string{"unshare", "--mount", "--propagation", "slave", "sh", "-c", script, own, n.tablespacePath()},
+		args...)
 }
 
 func (n *node) setOff(off bool) {
@@ -110,6 +125,8 @@ type shape struct {
 	// the lease is short, and the superuser may connect from the controller.
 	usesDefaults bool
 	hasWALDisk   bool // The data, the WAL and the Raft log have one disk each.
+	// hasTablespace puts the clients' tables into a tablespace on another disk.
+	hasTablespace bool
 }
 
 const arbiterGroup = -1
@@ -134,6 +151,9 @@ func newLab(o options, s shape, m machine, tr *trace) (*lab, error) {
 		if err == nil && s.hasWALDisk {
 			n.wal, err = m.disk(filepath.Join(n.dir, "wal"), stateMB)
 			err = errors.Join(err, sh("chown postgres "+filepath.Join(n.dir, "wal")))
+		}
+		if err == nil && s.hasTablespace {
+			n.tablespace, err = m.disk(filepath.Join(n.dir, "tablespace"), stateMB)
 		}
 		if err == nil && m.cgroups != "" {
 			n.cgroup, err = newCgroup(m.cgroups, cgroupPrefix+m.run+"-"+n.name())
@@ -264,7 +284,8 @@ func (f *lab) runAgent(n *node) error {
 
 // runService runs a program on the host until it exits, and appends its output to a file.
 func (n *node) runService(logFile string, args ...string) error {
-	cmd := commandOnHost(context.Background(), n, n.cgroup.wrapCommand(n.withBootID(args...)...)...)
+	args = n.withBootID(n.withTablespace(args...)...)
+	cmd := commandOnHost(context.Background(), n, n.cgroup.wrapCommand(args...)...)
 	return runLogged(cmd, logFile)
 }
 

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"maps"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -130,13 +129,18 @@ func listStagedCases() (cases []matrixCase) {
 	volumes.name, volumes.shape.hasWALDisk = "volumes/primary", true
 	add(volumes, "data-disk", "disk hangs", hangLimits)
 	add(volumes, "wal-disk", "WAL disk hangs", hangLimits)
+	volumes.shape.hasTablespace = true
+	add(volumes, "tablespace-disk", "tablespace disk hangs", hangLimits)
 	add(primary, hungPostmaster, "freeze postmaster", hangLimits)
 	add(victim{"lagging/standby", threeShape, h2, h1, []int{h1}, ""}, "reboot", "reboot beside lag", hangLimits)
-	for _, stage := range slices.Sorted(maps.Keys(stages)) {
+	for _, stage := range switchoverStages {
 		add(primary, "switchover-"+stage, "switchover at: "+stage, hostLimits)
 		add(standby, "switchover-"+stage, "switchover at: "+stage, hostLimits)
 	}
-	add(standby, "failover-promote", "failover at: promote", hostLimits)
+	for _, stage := range failoverStages {
+		add(primary, "failover-"+stage, "failover at: "+stage, hostLimits)
+		add(standby, "failover-"+stage, "failover at: "+stage, hostLimits)
+	}
 	return cases
 }
 

@@ -110,6 +110,10 @@ func (f *lab) prepareClients(ctx context.Context) error {
 		return err
 	}
 	statements := slices.Clone(libpqSchema)
+	if f.shape.hasTablespace {
+		create := "CREATE TABLESPACE space LOCATION '" + f.nodes[0].tablespacePath() + "'"
+		statements = slices.Insert(statements, 0, create, "SET default_tablespace = space")
+	}
 	if f.citus {
 		if err := f.nodes[0].checkCondition(ctx, "to_regnamespace('citus_standin') IS NULL"); err != nil {
 			return fmt.Errorf("this case requires real Citus: %w", err)

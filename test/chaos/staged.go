@@ -22,8 +22,13 @@ var stages = map[string]struct {
 	rule string
 }{
 	"check": {h3, "C165"}, "pause": {h3, "C170"}, "demote": {h1, "R117"}, "promote": {h2, "R200"},
-	"resume": {h3, "C195"},
+	"resume": {h3, "C195"}, "elect": {h3, "C300"}, "record": {h2, "R210"},
 }
+
+var (
+	switchoverStages = []string{"check", "pause", "demote", "promote", "resume"}
+	failoverStages   = []string{"elect", "promote", "record"}
+)
 
 // stagedInjectors returns the injectors of the faults that need a preparation, or the right moment.
 func (n *nemesis) stagedInjectors() map[string]injector {
@@ -34,13 +39,17 @@ func (n *nemesis) stagedInjectors() map[string]injector {
 		return n.inject(ctx, fault{kind: "kill postmaster"}, h1)
 	}
 	hangWAL := func(_ fault, t int) (func() error, error) { return n.f.nodes[t].wal.hang() }
+	hangTablespace := func(_ fault, t int) (func() error, error) { return n.f.nodes[t].tablespace.hang() }
 	all := map[string]injector{
-		"freeze postmaster":    n.freezePostmaster,
-		"reboot beside lag":    n.rebootBesideLag,
-		"WAL disk hangs":       n.exclusive(hangWAL),
-		"failover at: promote": n.cutPowerAt("promote", crash),
+		"freeze postmaster":     n.freezePostmaster,
+		"reboot beside lag":     n.rebootBesideLag,
+		"WAL disk hangs":        n.exclusive(hangWAL),
+		"tablespace disk hangs": n.exclusive(hangTablespace),
 	}
-	for stage := range stages {
+	for _, stage := range failoverStages {
+		all["failover at: "+stage] = n.cutPowerAt(stage, crash)
+	}
+	for _, stage := range switchoverStages {
 		all["switchover at: "+stage] = n.cutPowerAt(stage, switchOver)
 	}
 	return all
