@@ -126,7 +126,7 @@ func (r *Runner) checkChange(
 		if err == nil {
 			_, err = admin.CheckCommand.Send(ctx, r.Client, rpc.Nearest, env)
 		}
-		objections = append(objections, err)
+		objections = append(objections, err, checkCertificateSwitch(st, c))
 	}
 	reports, edited := map[fsm.Scope]*ParameterReport{}, st
 	for _, c := range accepted {
@@ -153,6 +153,23 @@ func (r *Runner) checkChange(
 		}
 	}
 	return reports, joinInvalid(objections)
+}
+
+// checkCertificateSwitch refuses to leave postgresql_tls=off while an agent is down. Its standby would keep requiring
+// channel binding, but pg_hba.conf cannot accept a password within TLS from a role that may also use a certificate.
+func checkCertificateSwitch(st view.Status, c fsm.Command) error {
+	put, isPut := c.(fsm.SettingsPut)
+	if !isPut || st.State.Cluster.Settings.PostgresTLS != fsm.LinksOff || put.Settings.PostgresTLS == fsm.LinksOff {
+		return nil
+	}
+	for _, n := range st.State.Servers() {
+		if _, isSilent := st.Silence(n.ID); isSilent {
+			return Refusef("cannot change postgresql_tls while node %s is down:"+
+				"\nDETAIL: if its PostgreSQL still runs, it could not connect to the others;"+
+				"\nHINT: start Matriarch there, or remove the node", n.Name)
+		}
+	}
+	return nil
 }
 
 // checkRepository verifies that every server can access a newly configured backup repository, before the new settings

@@ -4,6 +4,7 @@ import (
 	"context"
 	"reflect"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -53,4 +54,20 @@ func TestChangeGroupSettingsSubmitsInTheCallersName(t *testing.T) {
 	set.By = by
 	require.NoError(t, err)
 	require.True(t, reflect.DeepEqual(client.commands, []fsm.Command{set}), set)
+}
+
+func TestSwitchToCertificatesNeedsAllAgents(t *testing.T) {
+	st := viewtest.Status(viewtest.Coord1)
+	st.State.Cluster.Settings.PostgresTLS = fsm.LinksOff
+	put := fsm.SettingsPut{Settings: st.State.Cluster.Settings}
+	put.Settings.PostgresTLS = fsm.LinksBoth
+	configure := func() error {
+		_, err := (&Runner{Client: &recordingClient{}}).Configure(t.Context(), st, ConfigOptions{
+			NoWait: true, Edit: func(*fsm.State) (fsm.ConfigChange, error) { return fsm.ConfigChange{Settings: &put}, nil },
+		})
+		return err
+	}
+	require.NoError(t, configure())
+	st.SinceKeepalive[viewtest.Work1] = time.Minute
+	require.ErrorContains(t, configure(), "is down")
 }

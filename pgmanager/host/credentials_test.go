@@ -183,7 +183,8 @@ func TestReplicationWithCertificates(t *testing.T) {
 }
 
 // TestSwitchBetweenPasswordsAndCertificates switches a primary and its standby from certificates to passwords and back.
-// It checks that the standby can log in while either node is one step ahead of the other.
+// It checks that the standby can log in while either node is one step ahead of the other. The exception is a login that
+// requires channel binding: it must fail rather than send its password without TLS.
 func TestSwitchBetweenPasswordsAndCertificates(t *testing.T) {
 	full.Only(t)
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
@@ -202,11 +203,15 @@ func TestSwitchBetweenPasswordsAndCertificates(t *testing.T) {
 		t.Run(string(step.primary)+" and "+string(step.standby), func(t *testing.T) {
 			p.T, s.T = t, t
 			p.Apply(membersOnlyConfig(step.primary))
+			_, err := rebuild.InspectSource(s.Ctx(), s.Sessions, secureUpstream(p, s, step.standby))
+			if step.primary == pgformat.Both && step.standby == pgformat.Passwords {
+				require.ErrorContains(t, err, "channel binding")
+				return
+			}
+			require.NoError(t, err)
 			streamFrom(s, secureUpstream(p, s, step.standby), step.standby)
 			s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx())) // The next walreceiver uses the current settings.
 			s.Eventually("streams", pgtest.IsStreaming)
-			_, err := rebuild.InspectSource(s.Ctx(), s.Sessions, secureUpstream(p, s, step.standby))
-			require.NoError(t, err)
 			want := "CN=repl"
 			if step.standby == pgformat.Passwords ||
 				step.primary == pgformat.Passwords && step.standby != pgformat.Both {

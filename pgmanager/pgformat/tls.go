@@ -4,7 +4,8 @@ package pgformat
 type Security string
 
 // A cluster moves through these modes in order when it switches from passwords to certificates, or in reverse order.
-// Nodes in adjacent modes can connect to each other, so the nodes may switch in any order.
+// Nodes in adjacent modes can connect to each other, so the nodes may switch in any order. The exception is a standby
+// in the mode Passwords, which reaches a server in the mode Both only once it has switched too.
 const (
 	Passwords Security = "off"  // nodes log in with a password, and use TLS if it is offered
 	Both      Security = "both" // nodes present and verify certificates; servers also accept passwords
