@@ -12,16 +12,19 @@ import (
 // isSyncCommitOff is the condition for a row of pg_subscription, which stores the value as the user has spelled it.
 const isSyncCommitOff = `lower(subsynccommit) IN ('off', 'false', 'no', '0')`
 
+// isShardMove is the condition for a subscription of a shard move or split, for each of which Citus first creates a
+// role.
+const isShardMove = `(subname ~ '^citus_shard_(move|split)_subscription_[0-9]+_[0-9]+$' AND EXISTS (
+	SELECT FROM pg_roles WHERE rolname = replace(subname, '_subscription_', '_subscription_role_')))`
+
 // asyncSubscriptionsSQL lists the subscriptions that have PostgreSQL's default synchronous_commit=off. A database's
 // name is read as bytes, because it can have any encoding.
 //
-// The query skips the subscriptions of Citus' shard moves and splits, for each of which Citus first creates a role.
-// They lose no row, because a move ends with a two-phase commit on its target, which waits for the target's standbys.
+// The query skips the subscriptions of Citus' shard moves and splits. They lose no row, because a move ends with a
+// two-phase commit on its target, which waits for the target's standbys.
 const asyncSubscriptionsSQL = `SELECT s.oid, replace(datname::text, E'\\', E'\\\\')::bytea
 	FROM pg_subscription s JOIN pg_database d ON d.oid = subdbid
-	WHERE ` + isSyncCommitOff + ` AND (subenabled OR datallowconn)
-		AND NOT (subname ~ '^citus_shard_(move|split)_subscription_[0-9]+_[0-9]+$' AND EXISTS (
-			SELECT FROM pg_roles WHERE rolname = replace(subname, '_subscription_', '_subscription_role_')))
+	WHERE ` + isSyncCommitOff + ` AND (subenabled OR datallowconn) AND NOT ` + isShardMove + `
 	ORDER BY datname, subname`
 
 // asyncSubscription is a row of asyncSubscriptionsSQL.
@@ -94,4 +97,14 @@ func setSyncCommitOn(ctx context.Context, c *pgx.Conn, oid uint32) (name string,
 		return err
 	})
 	return name, err
+}
+
+// HasEnabledSubscriptions reports whether the server connects to a publisher once it is a primary. The subscriptions of
+// Citus' shard moves do not count.
+func (s *Server) HasEnabledSubscriptions(ctx context.Context) (found bool, err error) {
+	const query = "SELECT EXISTS (SELECT FROM pg_subscription WHERE subenabled AND NOT " + isShardMove + ")"
+	err = s.sessions.WithQuietConn(ctx, "list the subscriptions", func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, query).Scan(&found)
+	})
+	return found, err
 }

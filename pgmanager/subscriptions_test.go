@@ -124,3 +124,20 @@ func TestRunningApplyWorkerWaitsForStandby(t *testing.T) {
 		await(publisher, isConfirmed)
 	}
 }
+
+func TestHasEnabledSubscriptions(t *testing.T) {
+	n := pgtest.Primary(t)
+	n.SQL("CREATE ROLE citus_shard_move_subscription_role_10_6")
+	n.SQL(createIdleSubscription("citus_shard_move_subscription_10_6", ""))
+	n.SQL("ALTER SUBSCRIPTION citus_shard_move_subscription_10_6 ENABLE")
+	n.SQL("CREATE DATABASE shop")
+	openSession(n, "shop", createIdleSubscription("feed", ""))
+	found, err := n.Server.HasEnabledSubscriptions(n.Ctx())
+	require.NoError(t, err)
+	require.False(t, found)
+
+	openSession(n, "shop", "ALTER SUBSCRIPTION feed ENABLE")
+	found, err = n.Server.HasEnabledSubscriptions(n.Ctx())
+	require.NoError(t, err)
+	require.True(t, found)
+}

@@ -65,6 +65,12 @@ var ListHooks = rpc.Declare(rpc.Call[rpc.None, []string]{
 	Allowed: rpc.AdminLevel,
 })
 
+// HasSubscriptions is the RPC that reports whether a node's server has enabled subscriptions.
+var HasSubscriptions = rpc.Declare(rpc.Call[rpc.None, bool]{
+	Name: "site_has_subscriptions", Timeout: 10 * time.Second,
+	Purpose: "check whether a site failover starts subscriptions", Allowed: rpc.AdminLevel,
+})
+
 // LinkTimeout is how long the last WAL segments of a switchover may need to cross the link. It leaves a margin to the
 // 10 seconds after which a primary's shutdown stops waiting for its standbys.
 const LinkTimeout = 8 * time.Second

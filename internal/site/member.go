@@ -90,6 +90,9 @@ func (m *Member) HandleCalls() {
 		}
 		return keys, nil
 	}))
+	HasSubscriptions.Handle(r, rpc.NoRequest(func(ctx context.Context) (bool, error) {
+		return m.Standby.PG.Server.HasEnabledSubscriptions(ctx)
+	}))
 	Failover.Handle(r, m.failOver)
 	AbortFailover.Handle(r, rpc.NoAnswer(m.abort))
 	inspectCall.Handle(r, rpc.NoRequest(func(ctx context.Context) (fsm.StoredWAL, error) {

@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/site"
 	"matriarch/internal/site/siteops"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/tty"
@@ -54,6 +55,7 @@ func siteCommand(f *cmdutil.Factory) *cli.Command {
 			Flags: []cli.Flag{
 				cmdutil.BoolFlag("accept-inconsistency", "with Citus, proceed even without a common restore point"),
 				cmdutil.BoolFlag("run-hooks", "confirm that this is no drill, if this site's nodes have hooks"),
+				cmdutil.BoolFlag("run-subscriptions", "let the subscriptions consume their publishers' changes here"),
 				cmdutil.BoolFlag("abort", "withdraw an interrupted site failover that has not taken effect"),
 				waitFlag(),
 			},
@@ -177,14 +179,11 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 	for _, n := range candidates {
 		warnOfHost(f, st.State, n.ID)
 	}
-	if !c.Bool("run-hooks") {
-		err := siteops.CheckNoHooks(c.Context, f.Ops, st.State, candidates)
-		if err != nil && !f.DryRun {
+	if err := checkEffectsOnProduction(c, f, st.State, candidates); err != nil {
+		if !f.DryRun {
 			return err
 		}
-		if err != nil { // A dry run still shows the loss.
-			f.Warn(err.Error())
-		}
+		f.Warn(err.Error()) // A dry run still shows the loss.
 	}
 	question := describeSiteFailover(res, f.Now()) + siteops.DescribeFailoverHooks(c.Context, f.Ops, candidates)
 	cutLink := fmt.Sprintf("If site %s is only cut off, it stops as soon as it reaches this site again, and its "+
@@ -204,6 +203,19 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	return f.Done("site %s accepts writes;\nHINT: 'matriarch dsn' prints its addresses\nLost: %s.\n%s", plan.Standby,
 		res.Plan.DescribeLoss(f.Now()), cutLink)
+}
+
+// checkEffectsOnProduction refuses a site failover that could harm production if it is a drill, unless the flags permit
+// those effects.
+func checkEffectsOnProduction(c *cli.Context, f *cmdutil.Factory, s *fsm.State, candidates []fsm.Node) error {
+	var errs []error
+	if !c.Bool("run-hooks") {
+		errs = append(errs, siteops.CheckNoHooks(c.Context, f.Ops, s, candidates))
+	}
+	if !c.Bool("run-subscriptions") {
+		errs = append(errs, siteops.CheckNoSubscriptions(c.Context, f.Ops, candidates))
+	}
+	return errlist.Join(errs...)
 }
 
 func describeSiteFailover(res site.FailoverResult, now time.Time) string {
