@@ -8,6 +8,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -48,9 +49,20 @@ func (adm *Admitter) proveHistory(ctx context.Context, s *fsm.State, r transport
 		return nil, rpc.Refusef("the standby must first stream from %s, but has no certificate for that:"+
 			"\nHINT: set postgresql_tls=both until it has joined", primary.Name)
 	}
+	return encodeUpstream(s, primary)
+}
+
+// encodeUpstream describes how an adopted standby streams from its primary before it has a certificate.
+func encodeUpstream(s *fsm.State, primary fsm.Node) ([]byte, error) {
 	at, err := plan.ParseAddr(primary.Postgres)
 	if err != nil {
 		return nil, err
 	}
-	return json.Marshal(host.Upstream{Host: at.Host, Port: at.Port, Epoch: g.Epoch, Lineage: g.TimelineEpochs()})
+	g := s.Groups[primary.Group]
+	upstream := host.Upstream{Host: at.Host, Port: at.Port, Epoch: g.Epoch, Lineage: g.TimelineEpochs()}
+	// Passwords implies channel binding. That is impossible under Both, where a password counts only without TLS.
+	if pgformat.Security(s.Cluster.Settings.PostgresTLS) != pgformat.Both {
+		upstream.Security = pgformat.Passwords
+	}
+	return json.Marshal(upstream)
 }
