@@ -16,6 +16,9 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
+
 	"matriarch/internal/config"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
@@ -131,13 +134,20 @@ func (c Client) call(ctx context.Context, method, path string, body []byte) ([]b
 	if err != nil {
 		return nil, fmt.Errorf("restapi.listen: %w", err)
 	}
+	checkAddress := checkLocalAddress
 	// Patroni does not authenticate a GET, and while it starts, any local account could be listening on its port.
 	if user := c.Config["restapi.authentication.username"]; user != "" && method != http.MethodGet {
 		request.SetBasicAuth(user, c.Config["restapi.authentication.password"])
+		if tlsConfig == nil {
+			checkAddress = c.checkListener
+		}
 	}
+	dialer := net.Dialer{Control: func(_, resolved string, _ syscall.RawConn) error { return checkAddress(resolved) }}
 	client := http.Client{
-		Timeout:       requestTimeout,
-		Transport:     &http.Transport{DialContext: dialThisHost, TLSClientConfig: tlsConfig, DisableKeepAlives: true},
+		Timeout: requestTimeout,
+		Transport: &http.Transport{
+			DialContext: dialer.DialContext, TLSClientConfig: tlsConfig, DisableKeepAlives: true,
+		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	response, err := client.Do(request)
@@ -151,16 +161,41 @@ func (c Client) call(ctx context.Context, method, path string, body []byte) ([]b
 	return io.ReadAll(io.LimitReader(response.Body, maxDocumentSize))
 }
 
-// dialThisHost refuses the addresses of other hosts, because PostgreSQL's account can choose the address.
-func dialThisHost(ctx context.Context, network, address string) (net.Conn, error) {
-	dialer := net.Dialer{Control: func(_, resolved string, _ syscall.RawConn) error {
-		return checkLocalAddress(resolved)
-	}}
-	return dialer.DialContext(ctx, network, address)
+// checkListener returns an error unless IP:PORT is a local address on which only Patroni's account or root listens.
+func (c Client) checkListener(address string) error {
+	if err := checkLocalAddress(address); err != nil {
+		return err
+	}
+	proc, err := procfs.NewDefaultFS()
+	if err != nil {
+		return err
+	}
+	sockets, err := proc.NetTCP() //nolint:staticcheck // The replacement is another library.
+	if err != nil {
+		return fmt.Errorf("could not list the listening sockets: %w", err)
+	}
+	// The file is missing on a host without IPv6.
+	sockets6, _ := proc.NetTCP6() //nolint:staticcheck // The replacement is another library.
+	target := netip.MustParseAddrPort(address)
+	err = syscall.ECONNREFUSED // Any account could bind a free port before the connection is made.
+	for _, s := range slices.Concat(sockets, sockets6) {
+		hasAddress := s.LocalAddr.IsUnspecified() || s.LocalAddr.Equal(target.Addr().AsSlice())
+		if s.St != unix.BPF_TCP_LISTEN || s.LocalPort != uint64(target.Port()) || !hasAddress {
+			continue
+		}
+		if s.UID != 0 && s.UID != uint64(c.Account.UID) {
+			return message.Errorf("the port belongs to user ID %d, and not to Patroni's account:"+
+				"\nDETAIL: the password was not sent;"+
+				"\nHINT: stop the process that 'ss -ltnp' shows for port %d", s.UID, target.Port())
+		}
+		err = nil
+	}
+	return err
 }
 
-// checkLocalAddress returns an error unless the IP address in IP:PORT is a loopback address or that of an interface. A
-// successful bind would prove nothing, because hosts with a virtual IP address often set ip_nonlocal_bind.
+// checkLocalAddress returns an error unless the IP address in IP:PORT is a loopback address or that of an interface,
+// because PostgreSQL's account can choose the address. A successful bind would prove nothing, because hosts with a
+// virtual IP address often set ip_nonlocal_bind.
 func checkLocalAddress(address string) error {
 	parsed, err := netip.ParseAddrPort(address)
 	if err != nil || parsed.Addr().IsLoopback() || parsed.Addr().IsUnspecified() {

@@ -5,9 +5,13 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"matriarch/internal/util/osuser"
 )
 
 func TestOnlyLocalAddressesAreDialed(t *testing.T) {
@@ -18,8 +22,8 @@ func TestOnlyLocalAddressesAreDialed(t *testing.T) {
 	}
 	// A multicast address can be bound, like every address under ip_nonlocal_bind.
 	for _, address := range []string{"203.0.113.9:8008", "224.0.0.1:8008"} {
-		_, err := dialThisHost(t.Context(), "tcp", address)
-		require.ErrorContains(t, err, "not an address of this host", address)
+		require.ErrorContains(t, checkLocalAddress(address), "not an address of this host", address)
+		require.ErrorContains(t, Client{}.checkListener(address), "not an address of this host", address)
 	}
 }
 
@@ -31,9 +35,32 @@ func TestOnlyWritesCarryThePassword(t *testing.T) {
 		_, _ = w.Write([]byte("{}"))
 	}))
 	defer server.Close()
-	c := Client{Config: Config{
+	c := Client{Account: osuser.Account{UID: uint32(os.Geteuid())}, Config: Config{
 		"restapi.listen": server.Listener.Addr().String(), "restapi.authentication.username": "admin",
 	}}
 	_, err := c.FetchStatus(t.Context())
 	require.NoError(t, errors.Join(err, c.CheckMayPause(t.Context())))
+}
+
+func TestOtherAccountGetsNoPassword(t *testing.T) {
+	var server *httptest.Server
+	listen := func() error {
+		server = httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+		return nil
+	}
+	owner := osuser.Account{UID: uint32(os.Geteuid())}
+	if owner.UID == 0 {
+		owner = osuser.Nobody()
+		require.NoError(t, owner.Do(listen))
+	} else {
+		require.NoError(t, listen())
+	}
+	defer server.Close()
+	address := server.Listener.Addr().String()
+	c := Client{Account: owner, Config: Config{"restapi.listen": address, "restapi.authentication.username": "admin"}}
+	require.NoError(t, c.CheckMayPause(t.Context()))
+	c.Account.UID--
+	require.ErrorContains(t, c.CheckMayPause(t.Context()), "the password was not sent")
+	server.Close()
+	require.ErrorIs(t, c.checkListener(address), syscall.ECONNREFUSED)
 }
