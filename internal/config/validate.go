@@ -105,6 +105,9 @@ func (ps *validationErrors) checkArbiter(c Config) {
 	}
 }
 
+// PatroniPasswordFile is the name of the file in which a takeover saves the password of Patroni's REST API.
+const PatroniPasswordFile = "patroni-api-password"
+
 func (ps *validationErrors) checkAPI(a API) {
 	for _, p := range []struct {
 		wrong      bool
@@ -116,6 +119,11 @@ func (ps *validationErrors) checkAPI(a API) {
 			(a.Writes == "on" || a.Reads == "closed") && !a.hasCredential(), "writes",
 			"a credential is required if api.writes is on or api.reads is closed: set token_file, or username " +
 				"and password_file",
+		},
+		{
+			a.Writes == "on" && filepath.Base(a.PasswordFile) == PatroniPasswordFile, "writes",
+			"cannot be on with Patroni's password, which PostgreSQL's account knows: put a new password into another " +
+				"file, and name that in password_file",
 		},
 		{(a.CertFile == "") != (a.KeyFile == ""), "cert_file", "cert_file and key_file must be set together"},
 		{(a.Username == "") != (a.PasswordFile == ""), "username", "username and password_file must be set together"},

@@ -99,6 +99,12 @@ func TestValidateRefuses(t *testing.T) {
 		},
 		"bad peer":              {func(c *Config) { c.Peers = []string{"n2:7400", "n3"} }, "peers[1]: "},
 		"writes, no credential": {func(c *Config) { c.API.Writes = "on" }, "api.writes: a credential is required"},
+		"writes with Patroni's password": {
+			func(c *Config) {
+				c.API.Writes, c.API.Username, c.API.PasswordFile = "on", "admin", "/state/"+PatroniPasswordFile
+			},
+			"api.writes: cannot be on with Patroni's password",
+		},
 		"api on the peers' port": {
 			func(c *Config) { c.API.Listen = "127.0.0.1:7400" }, "api.listen: 127.0.0.1:7400 is already used by listen",
 		},

@@ -209,7 +209,8 @@ func (t *translator) translateAPI() {
 		}
 	}
 	if c["authentication.username"] != "" && c["authentication.password"] != "" {
-		api.Username, api.PasswordFile = c["authentication.username"], filepath.Join(t.Config.StateDir, "api-password")
+		api.Username = c["authentication.username"]
+		api.PasswordFile = filepath.Join(t.Config.StateDir, config.PatroniPasswordFile)
 	}
 	if api.ClientCAFile != "" && api.Username == "" && api.TokenFile == "" {
 		t.setVerdict("restapi.verify_client", Changed, "a client certificate alone allows no changes, and does not "+
