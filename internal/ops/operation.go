@@ -70,7 +70,29 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 		res, err = p.awaitEnd(ctx, primary)
 		return err
 	})
+	if IsError[*UnfinishedError](err) && (p.Operation.AcceptLoss || p.Operation.Trust) {
+		err = cmp.Or(p.withdraw(ctx), err)
+	}
 	return res, err
+}
+
+// withdrawTimeout is how long a command that has stopped waiting tries to withdraw its failover.
+const withdrawTimeout = 10 * time.Second
+
+// withdraw cancels a failover that may give up commits, because the nodes that have them can return after the operator
+// has stopped waiting. It returns the error for the operator, or nil if the failover could not be cancelled.
+func (p *OperationPlan) withdraw(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), withdrawTimeout)
+	defer cancel()
+	drop := fsm.OperationDrop{
+		Group: p.Group, ID: p.Operation.ID, Reason: fsm.ReasonCancelled.With(p.r.By), Cancel: true,
+	}
+	if err := p.r.Submit(ctx, drop); err != nil {
+		p.r.Notifyf("could not withdraw the failover: %v", err)
+		return nil
+	}
+	return Unfinishedf("no primary was elected in time, so the failover was withdrawn:" +
+		"\nHINT: 'matriarch status' says what the election needs; repeat the command with a longer --wait")
 }
 
 // awaitEnd waits for the end of the submitted operation, and shows the primary's checkpoint meanwhile.

@@ -103,6 +103,22 @@ func TestFailoverTimeout(t *testing.T) {
 	}
 }
 
+func TestTimeoutWithdrawsConsentToLoss(t *testing.T) {
+	for isElected, want := range map[bool]string{false: "the failover was withdrawn", true: "still pending"} {
+		f := clitest.NewFake()
+		f.OnSubmit = func(c fsm.Command) (fsm.Result, error) {
+			_, isDrop := c.(fsm.OperationDrop)
+			return fsm.Result{OK: !isDrop || !isElected}, nil
+		}
+		got := clitest.Invoke(t, f, "", "failover", "--group", "1", "--candidate", "work1-1", "--accept-data-loss",
+			"--yes", "--wait", "250ms")
+		require.Equal(t, 1, got.Code)
+		require.Contains(t, got.Err, want)
+		require.Len(t, f.Submitted, 2)
+		require.Equal(t, f.Submitted[0].(fsm.OperationPut).Operation.ID, f.Submitted[1].(fsm.OperationDrop).ID)
+	}
+}
+
 func TestFailoverReelectsSamePrimary(t *testing.T) {
 	f := newFailoverFake(func(st *view.Status, _ fsm.Operation, _ int) {
 		g := st.State.Groups[1]
