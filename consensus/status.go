@@ -1,9 +1,12 @@
 package consensus
 
 import (
+	"strconv"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/hashicorp/raft"
 
 	"matriarch/fsm"
 )
@@ -20,6 +23,10 @@ type Status struct {
 	LastContact time.Duration               `json:"last_contact"` // since the leader's message; leader: 0; never: < 0
 	SlowestTick time.Duration               `json:"slowest_tick"` // the leader's highest commit latency in a minute
 	Peers       map[fsm.NodeID]string       `json:"peers"`        // the most likely address of each other node
+
+	// LastTerm and LastIndex identify the last entry of the local log, which may not be committed.
+	LastTerm  uint64 `json:"last_term,omitzero"`
+	LastIndex uint64 `json:"last_index,omitzero"`
 
 	LogLoss LogLoss `json:"log_loss,omitempty"` // why this node does not vote; empty: its log is complete
 }
@@ -41,6 +48,7 @@ func (n *Node) Status() Status {
 	s.Leader = n.leader()
 	s.Term = rf.CurrentTerm()
 	s.Commit = rf.CommitIndex()
+	s.LastTerm, s.LastIndex = readLastEntry(rf)
 	s.LeaderAddr = n.book.addr(s.Leader)
 	if s.Leader == n.cfg.ID {
 		s.LeaderAddr = n.cfg.Advertise
@@ -58,6 +66,17 @@ func (n *Node) Status() Status {
 		s.LastContact = time.Since(at)
 	}
 	return s
+}
+
+// readLastEntry returns the term and the index at which the log ends, or the snapshot if that is newer.
+func readLastEntry(rf *raft.Raft) (term, index uint64) {
+	stats := rf.Stats()
+	read := func(key string) uint64 {
+		number, _ := strconv.ParseUint(stats[key], 10, 64)
+		return number
+	}
+	return max(read("last_log_term"), read("last_snapshot_term")),
+		max(read("last_log_index"), read("last_snapshot_index"))
 }
 
 // maxCommitTime tracks the highest commit latency of the last minute.

@@ -297,6 +297,24 @@ func TestRecover(t *testing.T) {
 	})
 }
 
+// TestStatusShowsEndOfLog checks that a survivor without a leader reports the position that Inspect finds.
+func TestStatusShowsEndOfLog(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
+		h.grant(all[1], 1, "i")
+		for _, p := range all {
+			h.kill(p)
+		}
+		survivor := all[1]
+		_, index, term, err := Inspect(survivor.dir)
+		require.NoError(t, err)
+		h.restart(survivor)
+		h.eventually(time.Second, "Raft runs", func() bool { return survivor.Status().Term > 0 })
+		require.Equal(t, term, survivor.Status().LastTerm)
+		require.Equal(t, index, survivor.Status().LastIndex)
+	})
+}
+
 func TestRecoverNeedsAState(t *testing.T) {
 	_, err := Recover(t.TempDir(), "a")
 	require.Error(t, err, "recovered an empty directory")

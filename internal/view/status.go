@@ -85,6 +85,9 @@ type Raft struct {
 	SlowestTick time.Duration `json:"slowest_tick_ns"`
 	// LeadingFor is how long this database node has been the leader.
 	LeadingFor time.Duration `json:"leading_for_ns,omitzero"`
+	// LastTerm and LastIndex identify the last entry of the node's Raft log, which may not be committed.
+	LastTerm  uint64 `json:"last_term,omitzero"`
+	LastIndex uint64 `json:"last_index,omitzero"`
 }
 
 // Voters returns the IDs of the Raft voters, in no particular order.

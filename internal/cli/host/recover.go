@@ -2,9 +2,12 @@ package host
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -14,8 +17,11 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/ops/admin"
+	"matriarch/internal/site"
 	"matriarch/internal/util/message"
 	"matriarch/internal/view"
+	"matriarch/transport/rpc"
 )
 
 func recoverCommand(f *cmdutil.Factory) *cli.Command {
@@ -28,7 +34,8 @@ func recoverCommand(f *cmdutil.Factory) *cli.Command {
 			"Afterwards Matriarch does not know which standbys were synchronous. It therefore elects a primary " +
 			"only when all members are back, or when you name the node whose data to trust (matriarch failover " +
 			"--candidate N --trust). With Citus, this applies to each group: add --group G.\n" +
-			"Run the command on the node with the highest Raft term and index, which 'recover --dry-run' shows.\n" +
+			"Run the command on the node with the highest Raft term and index, which 'recover --dry-run' shows. " +
+			"It refuses if a running database node has a newer Raft log.\n" +
 			"Example: matriarch recover --config /etc/matriarch/matriarch.yml",
 		Flags: []cli.Flag{
 			cmdutil.BoolFlag("dry-run", "show this node's copy of the cluster state, and change nothing"),
@@ -74,6 +81,12 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 		return message.Errorf("node %s is at the standby site %s: nothing was changed;"+
 			"\nHINT: use 'matriarch site failover', or see 'matriarch runbook site-lost'", id.Name, own)
 	}
+	// After an interrupted recovery, this node's handshake would already stop the other nodes.
+	if id.Incarnation == s.Cluster.Incarnation {
+		if err := checkLogIsNewest(c.Context, f, cfg, s, id.NodeID, term, index); err != nil {
+			return err
+		}
+	}
 	newest, err := findNewestIncarnation(f, dir, id, s)
 	if err == nil {
 		err = stopRecoveryIfDryRun(f, id.Name, newest+1)
@@ -96,6 +109,36 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 	fmt.Fprintf(f.Out, "cluster state rebuilt: %s is the only voter, incarnation %d\n"+stepsAfterRecovery,
 		id.Name, id.Incarnation, f.ConfigFile)
 	return nil
+}
+
+// checkLogIsNewest returns an error if another running database node of this site has a Raft log that is newer than
+// the one which ends at the given term and index. That log may list a member that the election would not wait for.
+func checkLogIsNewest(
+	ctx context.Context, f *cmdutil.Factory, cfg config.Config, s *fsm.State, self fsm.NodeID, term, index uint64,
+) error {
+	client, err := f.OpenAsNode(cfg)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	others := slices.DeleteFunc(slices.Collect(maps.Values(s.Nodes)), func(n fsm.Node) bool {
+		return n.ID == self || n.IsArbiter() || n.Site != s.Nodes[self].Site
+	})
+	answers, _ := site.AskAll(others, func(n fsm.Node) (view.Status, error) { // The lost nodes do not answer.
+		return admin.Status.Send(ctx, client, n, rpc.None{})
+	})
+	newest := self
+	for id, st := range answers {
+		if st.Raft.LastTerm > term || st.Raft.LastTerm == term && st.Raft.LastIndex > index {
+			newest = id
+			term, index = st.Raft.LastTerm, st.Raft.LastIndex
+		}
+	}
+	if newest == self {
+		return nil
+	}
+	return message.Errorf("node %s has a newer Raft log (term %d, index %d): nothing was changed;"+
+		"\nHINT: stop matriarch on %[1]s, and run 'matriarch recover' there", s.Name(newest), term, index)
 }
 
 // stopRecoveryIfDryRun ends "recover" or "snapshot restore" if --dry-run was given: it prints what the command would

@@ -25,9 +25,10 @@ func TestResetRaft(t *testing.T) {
 	file := writeSnapshot(t, viewtest.Coord2, id)
 	got := runRestore(t, cfg.StateDir, id, cfg.Node.Name, file, "coord-2\n")
 	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	cluster := clitest.NewFake()
 	expect := func(command string, code int, want string) {
 		t.Helper()
-		got := clitest.Capture(t, nil, "", append([]string{"--config", path}, strings.Fields(command)...))
+		got := clitest.Capture(t, cluster, "", append([]string{"--config", path}, strings.Fields(command)...))
 		if got.Code != code || !strings.Contains(got.Out+got.Err, want) {
 			t.Fatalf("%s: want exit %d and %q, got %+v", command, code, want, got)
 		}

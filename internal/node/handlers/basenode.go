@@ -51,6 +51,7 @@ func (n *BaseNode) baseStatus() view.Status {
 		Raft: view.Raft{
 			Leader: raft.Leader, Leads: raft.Leading, State: "follower", Term: raft.Term, Applied: raft.Applied,
 			Commit: raft.Commit, Suffrage: raft.Suffrage, LastContact: raft.LastContact, SlowestTick: raft.SlowestTick,
+			LastTerm: raft.LastTerm, LastIndex: raft.LastIndex,
 		},
 	}
 	if raft.Leading {
