@@ -103,7 +103,8 @@ var helpTexts = map[string]string{
 		"your own access rules admits them.",
 	"certificates.crl_file": "Revocation lists in PEM format, one for each root and intermediate CA of your client " +
 		"and server certificates, including those of api.client_ca_file. Reloaded when the file changes. A file " +
-		"with a missing or expired list is rejected. If a list in use expires, its CA's clients are refused.",
+		"with a missing or expired list is rejected. If a list in use expires, its CA's clients and servers are " +
+		"refused.",
 
 	"citus.enabled": "Load the Citus extension and maintain its metadata. Cannot be changed later.",
 

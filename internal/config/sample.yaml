@@ -137,7 +137,7 @@ certificates:
   ca_file: ""
   # Revocation lists in PEM format, one for each root and intermediate CA of your client and server certificates,
   # including those of api.client_ca_file. Reloaded when the file changes. A file with a missing or expired list
-  # is rejected. If a list in use expires, its CA's clients are refused.
+  # is rejected. If a list in use expires, its CA's clients and servers are refused.
   crl_file: ""
 citus:
   # Load the Citus extension and maintain its metadata. Cannot be changed later.

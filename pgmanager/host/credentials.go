@@ -89,7 +89,6 @@ func parseEpochSuffix(name string) (e fsm.Epoch, ok bool) {
 type TLSFiles struct {
 	CA, CRL                         []byte
 	ClientCA                        []byte // CA with name constraints; installed only with Config.ForeignCA
-	OutgoingCRL                     []byte // CRL while it is usable; installed only with Config.ForeignCRL
 	ServerCert, ServerKey           []byte
 	SuperuserCert, SuperuserKey     []byte // issued to Config.Superuser
 	ReplicationCert, ReplicationKey []byte // issued to Config.ReplicationUser
@@ -111,7 +110,7 @@ func (c Config) TLSFilePaths() *pgformat.TLS {
 		t.ClientCAFile = dir + "client-ca.crt"
 	}
 	if c.ForeignCRL {
-		t.OutgoingCRLFile = dir + "outgoing.crl"
+		t.OutgoingCRLFile = t.CRLFile
 	}
 	return t
 }
@@ -197,7 +196,6 @@ func (f *TLSFiles) withPaths(t *pgformat.TLS) []tlsFile {
 		{t.CAFile, &f.CA},
 		{t.ClientCAFile, &f.ClientCA},
 		{t.CRLFile, &f.CRL},
-		{t.OutgoingCRLFile, &f.OutgoingCRL},
 		{t.Server.Key, &f.ServerKey},
 		{t.Server.Cert, &f.ServerCert},
 		{t.Superuser.Key, &f.SuperuserKey},

@@ -424,3 +424,8 @@ func TestDroppedCredentialKeepsTheReceiverOut(t *testing.T) {
 	p.ExpectCannotReconnect(s) // primary_conninfo still names the old credential
 	s.Follow(p, pgtest.Epoch(2))
 }
+
+func TestServersAreCheckedAgainstTheInstalledLists(t *testing.T) {
+	c := host.Config{TLS: true, ForeignCA: true, ForeignCRL: true}
+	require.Equal(t, c.TLSFilePaths().CRLFile, c.SuperuserTLSOptions()["sslcrl"])
+}

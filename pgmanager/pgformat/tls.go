@@ -32,7 +32,7 @@ type TLS struct {
 	// ClientCAFile, if set, verifies clients instead of CAFile while the nodes log in by certificate. It keeps the
 	// operator's CA from certifying their subjects.
 	ClientCAFile string
-	// OutgoingCRLFile, if set, revokes servers. Clients check no list while the file is empty.
+	// OutgoingCRLFile, if set, revokes servers.
 	OutgoingCRLFile string
 }
 

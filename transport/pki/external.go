@@ -140,7 +140,7 @@ func CheckListLifetimes(lists []byte, now time.Time) error {
 		list := signed.TBSCertList
 		if end := list.NextUpdate; !end.IsZero() && end.Sub(now) < end.Sub(list.ThisUpdate)/10 {
 			return message.Errorf("the list of %q is valid only until %s, after which PostgreSQL refuses all "+
-				"clients of that CA:"+
+				"clients of that CA, and the nodes refuse its servers:"+
 				"\nHINT: replace the list", list.Issuer, end.Format(time.RFC3339))
 		}
 	}

@@ -92,7 +92,7 @@ func (k *Keeper) matchRevocationLists(
 		}
 	}
 	// The installed lists are unusable too. That must prevent neither a renewal nor the revocation of a client.
-	return next, lists, fmt.Errorf("certificates.crl_file: %w; this node's own connections check no list", err)
+	return next, lists, fmt.Errorf("certificates.crl_file: %w; a CA without a current list is not trusted", err)
 }
 
 // acceptCertificate returns an error unless the operator's certificate may replace the installed one. If the nodes do

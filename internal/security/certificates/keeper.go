@@ -342,7 +342,7 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 			}
 		}
 	}
-	if err := k.setRevocationLists(&f, external, lists, now); err != nil {
+	if err := k.setRevocationLists(&f, lists, now); err != nil {
 		return false, err
 	}
 	f.ClientCA, err = pki.BuildClientCAs(cluster, f.CRL, external.cas, k.cfg.Superuser, k.cfg.ReplicationUser)
@@ -352,22 +352,17 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 	return k.cfg.Postgres.InstallTLS(f)
 }
 
-// setRevocationLists stores the cluster's revocation lists in f, followed by the operator's. Outgoing connections get
-// the lists only while they are usable: an expired list must not stop replication (decision record 132).
-func (k *Keeper) setRevocationLists(f *pghost.TLSFiles, external externalFiles, lists []byte, now time.Time) error {
+// setRevocationLists stores the cluster's revocation lists in f, followed by the operator's.
+func (k *Keeper) setRevocationLists(f *pghost.TLSFiles, lists []byte, now time.Time) error {
 	own, _, _ := bytes.Cut(f.CRL, []byte(listSeparator))
 	own, err := k.revocationLists(own, now)
-	f.CRL, f.OutgoingCRL = own, nil
+	f.CRL = own
 	if err != nil || k.cfg.OperatorFiles.CRLFile == "" {
 		return err
 	}
 	f.CRL = slices.Concat(own, []byte(listSeparator), lists)
 	if err := pki.CheckListLifetimes(lists, now); err != nil {
 		k.refused = errors.Join(k.refused, fmt.Errorf("certificates.crl_file: %w", err))
-	}
-	// The lists must outlast the next check.
-	if pki.CheckRevocations(external.cert, external.cas, lists, now.Add(checkInterval)) == nil {
-		f.OutgoingCRL = f.CRL
 	}
 	return nil
 }

@@ -533,24 +533,24 @@ func TestFilesThatWouldBreakConnectionsAreRefused(t *testing.T) {
 		require.Equal(t, cert, f.ServerCert, c.wantErr)
 		require.Equal(t, cas, pki.ExternalCAs(f.CA), c.wantErr)
 		require.True(t, bytes.HasSuffix(f.CRL, lists), c.wantErr)
-		require.Equal(t, f.CRL, f.OutgoingCRL, c.wantErr)
 	}
 
 	require.ErrorContains(t, pki.CheckRevocations(append(cert, issuing.pem()...), root.pem(), lists, time.Now()),
 		"must be in certificates.ca_file")
 
-	// Once the installed lists have expired, they refuse clients but do not stop replication.
+	// Once the installed lists have expired, they stay in force.
 	require.NoError(t, b.ensure(t.Context(), time.Now().Add(2*time.Hour), false))
-	require.ErrorContains(t, b.refused, "check no list")
-	require.Empty(t, b.server.files.OutgoingCRL)
+	require.ErrorContains(t, b.refused, "is not trusted")
+	expired, err := os.ReadFile(own.CRLFile)
+	require.NoError(t, err)
+	require.True(t, bytes.HasSuffix(b.server.files.CRL, expired))
 
 	// One missing list then does not keep the other lists from being updated.
 	lists = issuing.signList(7)
 	require.NoError(t, os.WriteFile(own.CRLFile, lists, 0o600))
 	b.mustEnsure()
-	require.ErrorContains(t, b.refused, "check no list")
+	require.ErrorContains(t, b.refused, "is not trusted")
 	require.True(t, bytes.HasSuffix(b.server.files.CRL, lists))
-	require.Empty(t, b.server.files.OutgoingCRL)
 }
 
 // TestRemovingOperatorFilesRestoresClusterCertificate checks that PostgreSQL gets a certificate from the cluster's CA
