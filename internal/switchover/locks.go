@@ -13,7 +13,7 @@ import (
 // checkLockHolders returns an error if a session of the primary keeps working under an advisory lock for as long as an
 // open transaction may take. That session cannot move, and its end would leave a migration half applied.
 func (pl Planner) checkLockHolders(ctx context.Context, s *fsm.State, g fsm.Group) error {
-	if g.Op.Force || g.FalseStandby != nil { // Any role could otherwise keep commits from waiting for the standbys.
+	if g.FalseStandby != nil { // Any role could otherwise keep commits from waiting for the standbys.
 		return nil
 	}
 	limit := max(s.Cluster.Settings.PauseLockTimeout, time.Second) // One look would also find every brief lock.

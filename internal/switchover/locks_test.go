@@ -18,7 +18,6 @@ import (
 func TestLockHolderCannotBlockRestartAfterFalseStandby(t *testing.T) {
 	s := viewtest.State()
 	g := s.Groups[0]
-	g.Op = &fsm.Operation{Kind: fsm.Restart}
 	router := rpc.NewRouter(g.Lease.Holder, transport.NewRPCServer(nil), nil)
 	AwaitLockHolders.Handle(router, func(context.Context, time.Duration) ([]pgmanager.LockHolder, error) {
 		return []pgmanager.LockHolder{{PID: 42}}, nil

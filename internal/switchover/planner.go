@@ -105,7 +105,7 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 	if err == nil && g.Op.Kind == fsm.Switchover { // A consumer may have created a slot during the checkpoints.
 		err = pl.awaitSlotCopies(ctx, s, g, to)
 	}
-	if err == nil { // This check comes last, so that hardly any lock is newer.
+	if err == nil && !g.Op.Force { // This check comes last, so that hardly any lock is newer.
 		err = pl.checkLockHolders(ctx, s, g)
 	}
 	return to, err
