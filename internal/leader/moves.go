@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -13,12 +14,17 @@ import (
 // maxMoveWait limits how long an election waits for pg_dist_node, because the correction may need the group that waits.
 const maxMoveWait = 20 * time.Second
 
+// correctionTime is for how long the coordinator must be open until a node assumes that the Raft leader has corrected its
+// rows. Only that leader learns the result of a check.
+const correctionTime = time.Minute
+
 // moveTracker knows which nodes have a new PostgreSQL address that pg_dist_node may still list for another group. As a
 // primary, such a node would get that group's queries and DDL. It is safe for concurrent use.
 type moveTracker struct {
 	mu           sync.Mutex
 	moves        map[fsm.NodeID]addressMove
 	formerOwners map[string]fsm.GroupID // by the addresses that nodes have left
+	closedAt     time.Time              // when the coordinator was last seen without an open primary
 }
 
 type addressMove struct {
@@ -36,6 +42,12 @@ func (t *moveTracker) onApplied(now time.Time, prev, next *fsm.State) {
 	if t.moves == nil {
 		t.moves, t.formerOwners = map[fsm.NodeID]addressMove{}, map[string]fsm.GroupID{}
 	}
+	if !prev.Groups[0].IsOpen() {
+		t.closedAt = now
+	}
+	maps.DeleteFunc(t.moves, func(_ fsm.NodeID, move addressMove) bool {
+		return min(now.Sub(move.at), now.Sub(t.closedAt)) > correctionTime
+	})
 	var moved []fsm.Node
 	for id, n := range next.Nodes {
 		if was, existed := prev.Nodes[id]; existed && was.Postgres != n.Postgres && next.Cluster.Settings.Citus {

@@ -78,3 +78,19 @@ func TestWorkerAtAnotherGroupsAddressWaitsForCoordinator(t *testing.T) {
 		require.True(t, mayWin("w1") && mayWin("w2"))
 	})
 }
+
+func TestFollowerForgetsMoveOnceCoordinatorWasOpen(t *testing.T) {
+	open, closed, epoch := fsm.NewState(), fsm.NewState(), fsm.Epoch{Inc: 1, N: 1}
+	open.Groups[0] = fsm.Group{
+		Epoch: epoch, Lease: fsm.Lease{Holder: "c", Epoch: epoch}, Sync: fsm.SyncState{Confirmed: epoch},
+	}
+	now := time.Now()
+	tracker := moveTracker{moves: map[fsm.NodeID]addressMove{"w": {at: now, awaitsCoordinator: true}}}
+	mayWinAfter := func(prev *fsm.State) bool {
+		now = now.Add(time.Hour)
+		tracker.onApplied(now, prev, open)
+		return tracker.findPromotionObstacle(now, "w").Code == ""
+	}
+	require.False(t, mayWinAfter(closed))
+	require.True(t, mayWinAfter(open))
+}
