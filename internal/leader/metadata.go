@@ -178,7 +178,7 @@ func (l *Leader) reconcileMetadata(
 	schedule.advance(databases)
 	var errs []error
 	var postponed []string
-	for _, db := range databases {
+	for _, db := range schedule.order(databases) {
 		rep, isSettled := schedule.settled[db]
 		if !isSettled && time.Since(out.At) > metadataTimeout {
 			postponed = append(postponed, db)
@@ -208,6 +208,7 @@ func (l *Leader) reconcileMetadata(
 		out.Synced = out.Synced && rep.Synced
 		out.Rows = append(out.Rows, rep)
 	}
+	schedule.postponed = postponed
 	if len(postponed) > 0 {
 		errs = append(errs, fmt.Errorf("slow work in other databases delays the check of %s", message.List(postponed)))
 	}

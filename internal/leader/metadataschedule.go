@@ -2,6 +2,7 @@ package leader
 
 import (
 	"reflect"
+	"slices"
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
@@ -15,6 +16,8 @@ type metadataSchedule struct {
 	position int                     // the index of the next database in the rotation
 	inTurn   string                  // the settled database that this round checks again, if any
 	isUrgent bool                    // this round has found a prepared transaction that may soon need recovery
+
+	postponed []string // the databases for which the last round had no time left
 }
 
 // metadataInputs is all that determines the desired metadata. It is the same in every database.
@@ -44,6 +47,15 @@ func (m *metadataSchedule) advance(databases []string) {
 		m.inTurn = databases[m.position]
 		delete(m.settled, m.inTurn)
 	}
+}
+
+// order returns the databases in the order of their checks, so that slow ones cannot starve those after them.
+func (m *metadataSchedule) order(databases []string) []string {
+	if len(m.postponed) == 0 {
+		return databases
+	}
+	first := max(slices.Index(databases, m.postponed[0]), 0)
+	return slices.Concat(databases[first:], databases[:first])
 }
 
 // record stores the result of a check. A database that is not settled stays due. A new fault may concern the other

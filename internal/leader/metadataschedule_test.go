@@ -43,3 +43,9 @@ func TestMetadataSchedule(t *testing.T) {
 	inputs.authinfo = "password=new"
 	require.Equal(t, "abc", runRound())
 }
+
+func TestPostponedDatabasesComeFirst(t *testing.T) {
+	schedule := metadataSchedule{postponed: []string{"c", "a"}}
+	require.Equal(t, []string{"c", "a", "b"}, schedule.order([]string{"a", "b", "c"}))
+	require.Equal(t, []string{"a", "b"}, schedule.order([]string{"a", "b"}))
+}
