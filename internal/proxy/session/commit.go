@@ -173,12 +173,16 @@ func (s *Session) awaitConfirmation(ctx context.Context, q Question, pid uint32)
 	})
 	defer cancel()
 	defer context.AfterFunc(s.server.Lifetime, cancel)()
-	for {
+	for advancedAt := began; ; {
+		askedAt := time.Now()
 		answer := s.server.Agent.AskWithin(ctx, maxConfirmTime, q, pid).Answer
+		if time.Since(askedAt) > maxQueryDelay { // An agent waits that long only while the standbys advance.
+			advancedAt = time.Now()
+		}
 		if answer == IsConfirmed {
 			s.confirmedForBuffer = append(s.confirmedForBuffer, q)
 		}
-		isOverdue := q == AskReplicated && !s.commits.hasWritten && time.Since(began) >= maxQueryDelay
+		isOverdue := q == AskReplicated && !s.commits.hasWritten && time.Since(advancedAt) >= maxQueryDelay
 		if answer != NoAnswer || isOverdue || !poll.Sleep(ctx, poll.Interval) {
 			return answer
 		}
