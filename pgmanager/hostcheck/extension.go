@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/coded"
+	"matriarch/internal/util/pgxutil"
 )
 
 // checkExtensions finds the extensions whose package is older than the version in the catalogs. A newer package may
@@ -48,6 +49,10 @@ func (c *Checker) checkExtensions(ctx context.Context, needs []fsm.HostNeed) (fa
 		}
 		return nil
 	})
+	const noPrivilege, syntaxError = "42501", "42601" // Any unusable control file causes these, even an unrelated one.
+	if code := pgxutil.State(err); code == noPrivilege || code == syntaxError {
+		return faults, nil
+	}
 	return faults, err
 }
 
