@@ -117,6 +117,7 @@ func TestIdleCitusClusterWritesNothing(t *testing.T) {
 	c1 := c.Bootstrap("c1")
 	w1 := c.Join(1, "w1")[0]
 	c.WaitHealthy()
+	waitMetadataInSync(c, c1)
 	mustRun(t, c1, "config", "set", "-p", "max_worker_processes=100", "--yes")
 	if pgtest.Tools(t).Version.Major() >= 16 { // Earlier versions log the client probe's queries of Citus.
 		mustRun(t, c1, "config", "set", "-p", "log_statement=all", "--yes")
