@@ -94,7 +94,7 @@ func (c *Commits) ListHidingWarnings(ctx context.Context) ([]uint32, error) {
 	return state.HidingWarnings, err
 }
 
-// newestRecordsSQL orders by xmin, because the numbers within the IDs begin anew when the server restarts.
+// newestRecordsSQL orders by xmin, because the numbers within the IDs start again when the server restarts.
 const newestRecordsSQL = `SELECT json_object_agg(groupid, gid) FROM (
 	SELECT DISTINCT ON (groupid) groupid, gid FROM pg_catalog.pg_dist_transaction
 	WHERE starts_with(gid, $1) AND NOT pg_is_in_recovery() ORDER BY groupid, age(xmin), gid) newest`

@@ -80,7 +80,7 @@ const isExposedSQL = `EXISTS (SELECT FROM pg_database
 			AND CASE WHEN refobjid NOT IN (SELECT oid FROM pg_authid WHERE rolsuper) THEN
 				NOT (SELECT pg_is_other_temp_schema(pronamespace) FROM pg_proc WHERE oid = objid) END)`
 
-// ownershipSQL is an expression whose value is a plan.Ownership in JSON. Its superusers may still lack credentials.
+// ownershipSQL is an expression whose value is a plan.Ownership in JSON. Its superusers may have no credentials.
 const ownershipSQL = `(SELECT json_build_object(
 		'owner', nullif(pg_get_userbyid(extowner), current_user), 'initial', pg_get_userbyid(10),
 		'superusers', ARRAY(SELECT rolname FROM pg_roles WHERE rolsuper AND rolcanlogin AND rolname <> current_user

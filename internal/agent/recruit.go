@@ -18,7 +18,7 @@ func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error
 	return a.RecruitAfter(ctx, e, nil)
 }
 
-// RecruitAfter is like Recruit, but passes the answer to extendWAL and then answers anew. No other action of the agent
+// RecruitAfter is like Recruit, but passes the answer to extendWAL and then answers again. No other action of the agent
 // runs in between. The function may be nil.
 func (a *Agent) RecruitAfter(
 	ctx context.Context, e fsm.Epoch, extendWAL func(context.Context, decide.Recruit) error,

@@ -172,7 +172,7 @@ func (d directories) listPaths(need fsm.HostNeed) (paths []string) {
 	return paths
 }
 
-// isMissing reports whether the host certainly lacks a file or a locale of the C library.
+// isMissing reports whether a file or a locale of the C library is certainly not on the host.
 func (c *Checker) isMissing(ctx context.Context, dirs directories, need fsm.HostNeed) bool {
 	switch need.Kind {
 	case fsm.NeedLibrary, fsm.NeedTextSearchFile:

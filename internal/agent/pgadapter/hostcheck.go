@@ -59,7 +59,7 @@ type HostKeeper struct {
 	checkedAt time.Time      // zero if the running server has not been checked
 }
 
-// hostObservation is the part of an observation of the server that tells a HostKeeper what to do.
+// hostObservation is the part of an observation of the server that determines what a HostKeeper does.
 type hostObservation struct {
 	postmaster int
 	position   fsm.LSN

@@ -184,7 +184,7 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 	})
 }
 
-// warnOfUnmetNeeds says what the group's data needs and this host lacks. The host may still join, because a standby
+// warnOfUnmetNeeds says what the group's data needs and is missing here. The host may still join, because a standby
 // with a newer system is how an upgrade begins.
 func warnOfUnmetNeeds(ctx context.Context, f *cmdutil.Factory, tools pghost.Tools, res transport.JoinResponse) {
 	var needs []fsm.HostNeed

@@ -81,7 +81,7 @@ func (p Policy) Check(l Login) error {
 	var rules []candidate
 	for _, r := range p.Rules {
 		c := candidate{r, r.matchAddress(l.Client), r.matchAddress(l.Proxy)}
-		if r.IsForNodes && l.User == "" { // Clients lack these credentials, so the rule only preempts later ones.
+		if r.IsForNodes && l.User == "" { // No client has these credentials, so the rule only preempts others.
 			c.Method, c.forClient = "reject", never
 		}
 		if c.narrowTo(l) && (c.forClient != never || c.forProxy != never) {

@@ -86,7 +86,7 @@ func (r *router) awaitHandoff(ctx context.Context, cancelKey []byte) {
 	}
 }
 
-// connectSession sends the session's request to a node. If a handoff fails for good, it tells the client why.
+// connectSession sends the session's request to a node. If a handoff fails for good, the client gets the reason.
 func (r *router) connectSession(ctx context.Context, s *session) (l link, err error) {
 	if s.isHandedOff {
 		var cancel func()

@@ -34,7 +34,7 @@ func (a proxyAgent) FetchAccessPolicy(ctx context.Context, address string) (acce
 	return policy, err
 }
 
-// policyReader tells the proxies what the local server demands of its clients.
+// policyReader reports to the proxies what the local server demands of its clients.
 type policyReader struct {
 	pg       *pgmanager.Instance
 	sessions limit.Semaphores
@@ -75,7 +75,7 @@ func (r *policyReader) read(ctx context.Context, _ rpc.None) (access.Policy, err
 	}, nil
 }
 
-// tlsSettingsSQL avoids pg_settings, which is slow. Each version of PostgreSQL lacks some of the parameters.
+// tlsSettingsSQL avoids pg_settings, which is slow. No version of PostgreSQL has all of the parameters.
 const tlsSettingsSQL = `SELECT jsonb_object_agg(name, coalesce(current_setting(name, true), ''))
 	FROM unnest($1::text[]) name`
 

@@ -49,7 +49,7 @@ func AwaitCancellable(ctx context.Context, standbyGrace time.Duration, readActiv
 type SendCancel func(address string, key []byte, onSettled func())
 
 // Cancel cancels the requests that the client has sent, if they are still running. If the backend stays in a commit,
-// or nobody can tell, Cancel ends the session instead. If the client's query is being held, Cancel first waits until
+// or that is unknown, Cancel ends the session instead. If the client's query is being held, Cancel first waits until
 // that query has been sent. It never cancels the proxy's own queries.
 func (s *Session) Cancel(ctx context.Context, route Route, send SendCancel) {
 	s.mu.Lock()

@@ -18,7 +18,7 @@ const (
 	confirmTimeout = 5 * time.Second
 	// maxConfirmTime limits one question to an agent, which keeps waiting while the standbys advance.
 	maxConfirmTime = time.Minute
-	// slowRequest is the duration from which a request may have waited for a standby until somebody interrupted it.
+	// slowRequest is the duration from which a request may have waited for a standby until it was interrupted.
 	slowRequest = 100 * time.Millisecond
 	// The defaults of client_min_messages can change with a reload, so a slow request has them read again after
 	// maxDefaultsAge.
@@ -156,7 +156,7 @@ func (s *Session) checkHiddenWarnings(ctx context.Context, isSlow bool, pid uint
 	return s.mayHideWarnings.Load()
 }
 
-// AssumeHiddenWarnings tells the session that its client_min_messages may suppress warnings.
+// AssumeHiddenWarnings records that the session's client_min_messages may suppress warnings.
 func (s *Session) AssumeHiddenWarnings() { s.mayHideWarnings.Store(true) }
 
 // awaitConfirmation repeats a question until it gets an answer. Like a commit, it gives up only if the client cancels

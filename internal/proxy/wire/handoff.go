@@ -13,7 +13,7 @@ const (
 	TypeUnread
 	// TypeState is the last part of a handoff, and has the session's state.
 	TypeState
-	// TypeResumed tells the gateway that the next proxy has restored the session, and takes the client's bytes.
+	// TypeResumed notifies the gateway that the next proxy has restored the session, and takes the client's bytes.
 	TypeResumed
 )
 
