@@ -36,7 +36,7 @@ type Pool struct {
 	sessionsMu  sync.Mutex // guards sessions among the goroutines of a round, and against Interrupt
 	sessions    map[plan.Endpoint]*metadata.Session
 
-	awaitsPasswords map[string]bool              // by database: it is new, and does not have the other databases' passwords yet
+	awaitsPasswords map[string]bool              // by database: it is new, and needs the other databases' passwords
 	knownPrimaries  map[fsm.GroupID]plan.Primary // those that commitInherited has seen last
 
 	// BeforeRecovery is a hook for tests. It runs after the primaries are verified and before prepared transactions are

@@ -68,7 +68,7 @@ func HostObstacle(s *fsm.State, n fsm.Node) fsm.Reason {
 // the group's last primary did.
 func WouldMissort(s *fsm.State, n fsm.Node) bool { return fitnessOf(s, n) == hostMissorts }
 
-// hasHostConsent reports whether an operator has accepted a member as primary whatever is missing there: by naming it in
+// hasHostConsent reports whether an operator has accepted a member as primary despite its faults: by naming it in
 // a failover, or by forcing a switchover. No consent is needed while the last primary's own faults are not recorded.
 func (f GroupFacts) hasHostConsent(id fsm.NodeID) bool {
 	op := f.Group.Op

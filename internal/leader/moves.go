@@ -14,8 +14,8 @@ import (
 // maxMoveWait limits how long an election waits for pg_dist_node, because the correction may need the group that waits.
 const maxMoveWait = 20 * time.Second
 
-// correctionTime is for how long the coordinator must be open until a node assumes that the Raft leader has corrected its
-// rows. Only that leader learns the result of a check.
+// correctionTime is for how long the coordinator must be open until a node assumes that the Raft leader has corrected
+// its rows. Only that leader learns the result of a check.
 const correctionTime = time.Minute
 
 // moveTracker knows which nodes have a new PostgreSQL address that pg_dist_node may still list for another group. As a

@@ -63,7 +63,8 @@ func TestSwitchToCertificatesNeedsAllAgents(t *testing.T) {
 	put.Settings.PostgresTLS = fsm.LinksBoth
 	configure := func() error {
 		_, err := (&Runner{Client: &recordingClient{}}).Configure(t.Context(), st, ConfigOptions{
-			NoWait: true, Edit: func(*fsm.State) (fsm.ConfigChange, error) { return fsm.ConfigChange{Settings: &put}, nil },
+			NoWait: true,
+			Edit:   func(*fsm.State) (fsm.ConfigChange, error) { return fsm.ConfigChange{Settings: &put}, nil },
 		})
 		return err
 	}
