@@ -42,10 +42,16 @@ prepare() {
   remote "mkdir -p $dir && touch $dir/matriarch"
 }
 
-check_repository() {
-  local dir
-  dir=$(setting backup_directory) || die "could not read Barman's settings for $name"
-  remote "test -e $dir/matriarch" ||
+# Barman does not find a WAL file in a directory that it cannot enter, so this also checks the directories for NAME.
+check_repository() { # [NAME]
+  local file=${1:-} dirs status=0
+  dirs=$(setting backup_directory incoming_wals_directory wals_directory) ||
+    die "could not read Barman's settings for $name"
+  remote "set -- $dirs; test -e \"\$1/matriarch\" || exit;" \
+    "for dir in \"\$2\" \"\$3\" \"\$3/${file:0:16}\"; do [ ! -d \"\$dir\" ] || cd \"\$dir\" || exit 3; done" ||
+    status=$?
+  [ $status != 3 ] || die "could not read Barman's WAL directories for $name: check their permissions"
+  [ $status = 0 ] ||
     die "could not find the marker file in Barman's directory for $name: check that the directory is mounted"
 }
 
@@ -67,7 +73,7 @@ get() { # NAME PATH
   local message
   if message=$(remote barman get-wal "$name" "$1" 2>&1 >"$2"); then return; fi
   [[ $message == *'not found in server'* ]] || die "$message"
-  check_repository
+  check_repository "$1"
   exit $missing
 }
 

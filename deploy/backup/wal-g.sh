@@ -49,11 +49,16 @@ push() { # NAME PATH
 }
 
 get() { # NAME PATH
-  local status=0
+  local files status=0
   rm -f "$2" # WAL-G does not overwrite files.
   WALG_DOWNLOAD_CONCURRENCY=1 wal-g wal-fetch "$1" "$2" || status=$? # Higher concurrency would prefetch other files.
-  [ $status != 74 ] || { check_repository; exit $missing; }
-  return $status
+  [ $status = 74 ] || return $status
+  check_repository
+  if [ -n "${WALG_SSH_PREFIX:-}" ]; then # Over SFTP, WAL-G reports every file that it cannot open as missing.
+    files=$(list_files wal_005/) || die "could not list the archived WAL"
+    ! grep -qxE "$1(\.(lz4|lzma|zst|br|gz|lzo))?" <<<"$files" || die "could not read $1, although it is archived"
+  fi
+  exit $missing
 }
 
 # WALG_DELTA_MAX_STEPS limits the number of incremental backups in a chain. When WAL-G exits, PostgreSQL has archived
@@ -92,8 +97,8 @@ list() {
 }
 
 # Prints the names of the stored files. Each follows the type, the size and four fields of the time. In a bucket with
-# versioning, more fields follow, and a name can occur several times.
-list_files() { wal-g st ls "$@" | awk '$1 == "obj" { print $7 }' | sort -u; }
+# versioning, more fields follow, and a name can occur several times. Over SFTP, a name may begin with a slash.
+list_files() { wal-g st ls "$@" | awk '$1 == "obj" { sub("^/", "", $7); print $7 }' | sort -u; }
 
 segments() {
   check_repository

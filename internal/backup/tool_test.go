@@ -60,7 +60,7 @@ func TestContract(t *testing.T) {
 			s := newSite(t, kind)
 			isTooOld := false
 			for _, c := range contract {
-				if c.name == "backups" && kind.name == "pgBackRest over TLS" {
+				if c.name == "backups" && strings.HasPrefix(kind.name, "pgBackRest over ") {
 					isTooOld = tooOldForHost(s)
 				}
 				if why := kind.skips[c.name]; why != "" {
@@ -260,6 +260,16 @@ func testUnusableRepository(s *site) {
 		}
 	}
 	s.must(s.Push(s.ctx(), unusedSegment(6), path))
+
+	stored := s.findStored(unusedSegment(6))
+	for _, unreadable := range []string{stored, filepath.Dir(stored)} {
+		info, err := os.Stat(unreadable)
+		s.must(errors.Join(err, os.Chmod(unreadable, 0)))
+		err = s.Get(s.ctx(), unusedSegment(6), s.makeFile("got", ""))
+		s.must(os.Chmod(unreadable, info.Mode()))
+		require.Error(s.t, err, unreadable)
+		require.NotErrorIs(s.t, err, ErrMissing, unreadable)
+	}
 }
 
 func testFullDisk(s *site) {

@@ -113,6 +113,17 @@ var kinds = []kind{
 		name: "pgBackRest over TLS", tool: "pgbackrest", needs: []string{"pgbackrest", "openssl"},
 		env: setUpRepositoryHost,
 	},
+	{
+		name: "pgBackRest over SSH", tool: "pgbackrest", needs: []string{"pgbackrest", "ssh", sshd}, long: true,
+		env: func(s *site, repository string) []string {
+			server := s.startSSHServer(repository)
+			write(s.t, repository+".host", strings.Join([]string{
+				"[global]", "repo1-path=" + repository, "lock-path=" + repository + ".host-lock", "log-level-file=off",
+			}, "\n"))
+			return s.pgBackRest(repository, "repo1-host=127.0.0.1", "repo1-host-user="+server.account,
+				"repo1-host-config="+repository+".host", "cmd-ssh="+server.home+"/ssh")
+		},
+	},
 	pgBackRestOnS3("pgBackRest on S3", false),
 	pgBackRestOnS3("pgBackRest on S3 with versioning", true),
 	walGOnS3("wal-g.sh on S3", false),
@@ -130,6 +141,15 @@ var kinds = []kind{
 		name: "wal-g.sh", script: "wal-g.sh", needs: []string{"wal-g", "jq"}, long: true,
 		env: func(s *site, repository string) []string {
 			return s.walG(repository, "WALG_FILE_PREFIX="+repository)
+		},
+		skips: map[string]string{"a damaged page": noChecksums},
+	},
+	{
+		name: "wal-g.sh over SSH", script: "wal-g.sh", needs: []string{"wal-g", "jq", sshd}, long: true,
+		env: func(s *site, repository string) []string {
+			server := s.startSSHServer(repository)
+			return s.walG(repository, "WALG_SSH_PREFIX=ssh://127.0.0.1"+repository, "SSH_PORT="+server.port,
+				"SSH_USERNAME="+server.account, "SSH_PRIVATE_KEY_PATH="+server.home+"/key")
 		},
 		skips: map[string]string{"a damaged page": noChecksums},
 	},
@@ -172,14 +192,8 @@ const sshd = "/usr/sbin/sshd"
 func setUpBarman(s *site, repository string) []string {
 	// From PostgreSQL 17 on, Barman 3.4 waits for the segment that begins at the backup's end.
 	s.Append("postgresql.conf", "archive_timeout = 3")
-	home := s.makeDir(filepath.Base(repository) + ".home")
-	uid := os.Getuid()
-	if s.Cred != nil {
-		uid = int(s.Cred.Uid)
-	}
-	account, err := user.LookupId(strconv.Itoa(uid))
-	s.must(err)
-	write(s.t, home+"/.barman.conf", fmt.Sprintf(`[barman]
+	server := s.startSSHServer(repository)
+	write(s.t, server.home+"/.barman.conf", fmt.Sprintf(`[barman]
 barman_user = %s
 barman_home = %s
 barman_lock_directory = %s
@@ -190,21 +204,39 @@ description = a test
 conninfo = host=%s port=%d user=postgres dbname=postgres
 backup_method = postgres
 archiver = on
-`, account.Username, repository, home, s.Dir, s.Port))
+`, server.account, repository, server.home, s.Dir, s.Port))
+	return []string{"HOME=" + server.home, server.path, "BARMAN_HOST=127.0.0.1", "BARMAN_CLIENT=127.0.0.1"}
+}
+
+// sshServer is an SSH server on 127.0.0.1. Its directory home has the files "key", which logs in, and "ssh", a client.
+type sshServer struct {
+	home, port, account string
+	path                string // an assignment of PATH that finds that client first
+}
+
+// startSSHServer runs an SSH server as PostgreSQL's account.
+func (s *site) startSSHServer(repository string) sshServer {
+	home := s.makeDir(filepath.Base(repository) + ".home")
+	uid := os.Getuid()
+	if s.Cred != nil {
+		uid = int(s.Cred.Uid)
+	}
+	account, err := user.LookupId(strconv.Itoa(uid))
+	s.must(err)
 	keygen := []string{"ssh-keygen", "-qt", "ed25519", "-N", "", "-f", home + "/key"}
 	_, _, err = runProgram(s.ctx(), s.manager.Host, keygen, nil, nil)
 	s.must(err)
 	port, path := s.freePort(), "PATH="+home+":"+s.Bin+":"+os.Getenv("PATH")
 	write(s.t, home+"/sshd_config", strings.Join([]string{
 		"ListenAddress 127.0.0.1:" + port, "HostKey " + home + "/key", "AuthorizedKeysFile " + home + "/key.pub",
-		"StrictModes no", "PidFile none", "SetEnv HOME=" + home + " " + path,
+		"StrictModes no", "PidFile none", "SetEnv HOME=" + home + " " + path, "Subsystem sftp internal-sftp",
 	}, "\n"))
 	s.startDaemon("127.0.0.1:"+port, sshd, "-D", "-e", "-f", home+"/sshd_config")
 	write(s.t, home+"/ssh", fmt.Sprintf("#!/bin/sh\nexec /usr/bin/ssh -F none -p %s -l %s -i %s/key -o LogLevel=error "+
 		"-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o KexAlgorithms=curve25519-sha256 \"$@\"\n",
 		port, account.Username, home))
 	s.must(os.Chmod(home+"/ssh", 0o755)) //nolint:gosec // The script has to be executable.
-	return []string{"HOME=" + home, path, "BARMAN_HOST=127.0.0.1", "BARMAN_CLIENT=127.0.0.1"}
+	return sshServer{home: home, port: port, account: account.Username, path: path}
 }
 
 func (s *site) freePort() string {
