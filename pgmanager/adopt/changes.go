@@ -69,6 +69,7 @@ var changeReasons = map[string]string{
 	"archive_mode":                 "a standby keeps WAL until it is archived, because it may become the primary",
 	"archive_command":              "the agent runs the existing command, if archiving was on",
 	"restore_command":              "the agent runs the existing command when a standby is missing WAL",
+	"recovery_init_sync_method":    "a start after a crash need not flush each file",
 	"restart_after_crash":          "Matriarch restarts a crashed server itself",
 	"log_directory":                "logs stay outside the data directory, which a clone replaces",
 	"synchronous_commit":           "a failover keeps only the commits that have waited for a standby",

@@ -181,7 +181,8 @@ func WithoutManaged(content, managed []byte, extra ...Setting) (out []byte, chan
 	reserved := Settings{TLS: &TLS{}, Citus: true}.fixed()
 	left := slices.DeleteFunc(ParseFile(managed), func(s Setting) bool {
 		_, fixed := reserved[s.Name]
-		return fixed && !slices.Contains(keptAfterUnmanaging, s.Name)
+		// Only Matriarch checks before each start that syncfs is safe.
+		return fixed && !slices.Contains(keptAfterUnmanaging, s.Name) || s.Name == SyncMethodSetting
 	})
 	var b bytes.Buffer
 	for line := range strings.SplitAfterSeq(string(content), "\n") {

@@ -348,12 +348,16 @@ func (s Settings) logDirectory(dir string) string {
 // any other relative log_directory below it, because PostgreSQL's account can create directories there.
 func DefaultLogDirectory(logBase string) string { return filepath.Join(logBase, "log") }
 
+// SyncMethodSetting chooses how PostgreSQL flushes the data directory before it recovers from a crash or a backup.
+const SyncMethodSetting = "recovery_init_sync_method"
+
 // Managed returns all settings of the configuration file that Matriarch generates, by name. The user's parameters
 // override Matriarch's defaults, and the settings that Matriarch reserves override both.
 func (s Settings) Managed() map[string]string {
 	m := map[string]string{
 		"max_connections": strconv.Itoa(defaultMaxConnections),
 		"wal_keep_size":   "128MB",
+		SyncMethodSetting: "syncfs",
 
 		"password_encryption": "scram-sha-256",
 

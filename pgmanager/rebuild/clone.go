@@ -156,7 +156,8 @@ func (c *Cloner) fillClone(
 func (c *Cloner) runBaseBackup(
 	ctx context.Context, up Source, useSlot bool, l datadir.Layout, progress ProgressFunc,
 ) error {
-	cmd, done, err := c.baseBackupCommand(up, append(l.BaseBackupArgs(), "-D", l.Dir, "-X", "stream", "-P")...)
+	args := append(l.BaseBackupArgs(), "-D", l.Dir, "-X", "stream", "-P", "--no-sync")
+	cmd, done, err := c.baseBackupCommand(up, args...)
 	if err != nil {
 		return err
 	}
@@ -165,8 +166,10 @@ func (c *Cloner) runBaseBackup(
 		cmd.Args = append(cmd.Args, "-S", up.Slot)
 	}
 	cmd.OnLine = newProgressParser(progress)
-	_, err = c.Host.Run(ctx, cmd)
-	return err
+	if _, err := c.Host.Run(ctx, cmd); err != nil {
+		return err
+	}
+	return c.Host.SyncDataDir(ctx, l.Dir)
 }
 
 // baseBackupCommand returns the command that runs pg_basebackup against the source, and a function that removes its

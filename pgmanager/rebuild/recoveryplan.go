@@ -273,8 +273,9 @@ func (s *Staging) recoveryArgs(dir string, p RestoreSpec, plan recoveryPlan, sou
 	} else {
 		settings["recovery_target_lsn"] = plan.LastRecord.String()
 	}
+	settings[pgformat.SyncMethodSetting] = "syncfs"
 	maps.Copy(settings, plan.settings)
-	return append([]string{"-D", dir}, host.SettingArgs(settings)...)
+	return slices.Concat([]string{"-D", dir}, host.SettingArgs(settings), s.Host.SyncMethodArgs(dir))
 }
 
 const recoveryHBA = "matriarch-restore.hba"

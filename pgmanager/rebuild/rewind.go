@@ -248,7 +248,10 @@ func (r *Rewinder) rewindFiles(
 		return err
 	}
 	defer held.close()
-	if err := r.runPGRewind(ctx, up, src, progress); err != nil {
+	if err := r.runPGRewind(ctx, up, src, progress, "--no-sync"); err != nil {
+		return err
+	}
+	if err := r.Host.SyncDataDir(ctx, r.Host.DataDir); err != nil {
 		return err
 	}
 	if err := r.restoreHeldWAL(ctx, held); err != nil {
@@ -386,6 +389,7 @@ func (r *Rewinder) recoverSingleUser(ctx context.Context, pending host.PendingRe
 		return fmt.Errorf("could not remove standby.signal for crash recovery: %w", err)
 	}
 	args := append([]string{"--single", "-D", r.Host.DataDir}, r.Host.ConfigFileArgs()...)
+	args = append(args, r.Host.SyncMethodArgs(r.Host.DataDir)...)
 	args = append(args, "-c", "archive_mode=off", "-c", "synchronous_standby_names=", "-c", "wal_keep_size=2147483647",
 		"-c", "max_slot_wal_keep_size=-1", "template1")
 	_, err = r.Host.RunTool(ctx, "postgres", args...)

@@ -80,7 +80,7 @@ func RunSingleUserWith(
 		"log_min_duration_sample": "-1", "log_transaction_sample_rate": "0", "synchronous_standby_names": "",
 		"debug_print_parse": "off", "debug_print_rewritten": "off", "debug_print_plan": "off",
 	})
-	args = slices.Concat(args, host.SettingArgs(settings), extraArgs)
+	args = slices.Concat(args, host.SettingArgs(settings), h.SyncMethodArgs(dir), extraArgs)
 	out, err := h.Run(ctx, host.Command{Name: "postgres", Stdin: sql, Args: append(args, "--", database)})
 	return string(out), err
 }

@@ -177,6 +177,7 @@ func (s *Startup) BuildArguments(ctx context.Context) ([]string, error) {
 	for _, setting := range pgformat.CommandLine(planned) {
 		args = append(args, "-c", setting.Name+"="+setting.Value)
 	}
+	args = append(args, s.Host.SyncMethodArgs(s.Host.DataDir)...)
 	control, err := s.Host.ControlData(ctx)
 	if err != nil {
 		return nil, err
