@@ -300,6 +300,13 @@ func (a *Agent) StateChanged(prev, next *fsm.State) {
 	}
 }
 
+// RequestReport makes the agent observe its server, and send the report without waiting for the next keepalive. It
+// never blocks.
+func (a *Agent) RequestReport() {
+	a.isReportAwaited.Store(true)
+	a.wakeLoop.Notify()
+}
+
 // MarkRemoved notifies the agent that its node was removed from the cluster. The agent cannot rely on the replicated
 // state for this, because a removed node may receive no further Raft entries.
 func (a *Agent) MarkRemoved() {

@@ -27,6 +27,8 @@ type env struct {
 	commitsMayHang atomic.Bool
 	// isSuspended is set while the primary is suspended, because its read lease has ended.
 	isSuspended atomic.Bool
+	// isReportAwaited is set while the next observation must be reported at once.
+	isReportAwaited atomic.Bool
 
 	wakeLoop      poll.Signal
 	reportChanged poll.Signal // asks for an early keepalive

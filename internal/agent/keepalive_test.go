@@ -102,6 +102,21 @@ func TestChangesDoNotStarveKeepalives(t *testing.T) {
 	})
 }
 
+func TestRequestedReportIsSentImmediately(t *testing.T) {
+	withAgent(t, "a", asPrimary, func(b *fixture) {
+		time.Sleep(3*time.Second + 123*time.Millisecond)
+		archived := fsm.Archived{Timeline: 1, LSN: 1 << 24}
+		b.update(func() { b.obs.Archived = archived })
+		b.agent.RequestReport()
+		time.Sleep(10 * time.Millisecond)
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if got := b.keepalives[len(b.keepalives)-1].Report.Archived; got != archived {
+			b.t.Errorf("the last keepalive reports %+v", got)
+		}
+	})
+}
+
 // TestAcceptingClientsIsReportedImmediately checks that the agent sends an extra keepalive when PostgreSQL begins to
 // accept clients. Clients may be waiting for that report.
 func TestAcceptingClientsIsReportedImmediately(t *testing.T) {

@@ -52,9 +52,13 @@ func (a *Agent) loop(ctx context.Context) error {
 		if a.cfg.OnRound != nil {
 			a.cfg.OnRound()
 		}
+		isReportAwaited := a.isReportAwaited.Swap(false)
 		view := a.observe(ctx)
 		plan := decide.Node(view)
 		a.publish(view, plan)
+		if isReportAwaited {
+			a.renewer.urgentReport.Notify()
+		}
 		if _, exit := plan.Action.(decide.Exit); exit {
 			drainCtx, cancel := context.WithTimeout(ctx, actionTimeout)
 			a.cfg.Hooks.Drain(drainCtx)

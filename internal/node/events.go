@@ -22,7 +22,7 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 		n.agent.StateChanged(prev, next)
 	}
 	if n.backups != nil {
-		n.backups.Archiver.NotifyStateChanged()
+		n.backups.OnStateChange(next)
 	}
 	if n.leader != nil {
 		n.leader.StateChanged(prev, next)

@@ -209,6 +209,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 	if err := n.wireAgent(ctx); err != nil {
 		return err
 	}
+	n.backups.RequestReport = n.agent.RequestReport
 	n.wireServices()
 	return nil
 }

@@ -165,16 +165,21 @@ func (r *Runner) awaitCluster(ctx context.Context, timeout time.Duration, isDone
 	})
 }
 
-// WatchCluster reads the cluster's status once a second until isDone returns true or an error, or until ctx ends. It
-// ignores failed reads, and clears the progress display when it returns.
+// WatchCluster reads the cluster's status until isDone returns true or an error, or until ctx ends. The pause between
+// two reads grows to one second, so that it adds little to a short job. WatchCluster ignores failed reads, and clears
+// the progress display when it returns.
 func (r *Runner) WatchCluster(ctx context.Context, isDone func(view.Status) (bool, error)) error {
 	defer r.ShowProgress()
-	return poll.Until(ctx, time.Second, func() (bool, error) {
+	for began := time.Now(); ; {
 		if st, err := ReadCluster(ctx, r); err == nil {
-			return isDone(st)
+			if ok, err := isDone(st); ok || err != nil {
+				return err
+			}
 		}
-		return false, nil
-	})
+		if !poll.Sleep(ctx, min(poll.Interval+time.Since(began)/30, time.Second)) {
+			return ctx.Err()
+		}
+	}
 }
 
 // awaitNode reads a database node's status until done returns true or an error, or until its server has made no

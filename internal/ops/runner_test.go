@@ -116,3 +116,19 @@ func TestRemovalAndReinitOnANodeAreRecorded(t *testing.T) {
 		require.Equal(t, want, client.submitted)
 	}
 }
+
+func TestWatchAddsLittleToAShortJobAndSparesALongOne(t *testing.T) {
+	for _, took := range []time.Duration{4100 * time.Millisecond, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			began, reads := time.Now(), 0
+			r := &Runner{Client: statusClient{status: func() view.Status {
+				reads++
+				return viewtest.Status(viewtest.Coord1)
+			}}}
+			isDone := func(view.Status) (bool, error) { return time.Since(began) >= took, nil }
+			require.NoError(t, r.WatchCluster(t.Context(), isDone))
+			require.Less(t, time.Since(began), took+took/10)
+			require.Less(t, reads, 100+int(took.Seconds()))
+		})
+	}
+}

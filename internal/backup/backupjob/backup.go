@@ -26,6 +26,7 @@ type backupJob struct {
 	tool   backup.Tool
 
 	newLabels     []string      // the labels of the backups that the tool has stored.
+	ended         time.Time     // the end time of the last of those backups.
 	expiredLabels []string      // the labels of the backups that retention has removed.
 	inventory     fsm.Inventory // the result of the latest check that succeeded.
 	// hasChecksumErrors means that pages on this node have wrong checksums.
@@ -38,7 +39,7 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 	job := backupJob{runner: jobs, run: run}
 	err := jobs.runWhile(ctx, wanted, job.createBackups)
 	if err == nil {
-		jobs.archiveBackupEnd(ctx)
+		jobs.archiveBackupEnd(ctx, job.ended)
 	}
 	// The lock is held until the result is recorded, so that this result cannot overwrite that of a later check.
 	jobs.tools.checking.Lock()
@@ -151,6 +152,7 @@ func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 	}
 	made := after[len(after)-1]
 	j.newLabels = append(j.newLabels, made.Label)
+	j.ended = made.Ended
 	if made.Failed != "" {
 		j.hasChecksumErrors = true // The tool has stored the backup despite the errors.
 		return fmt.Errorf("backup %s cannot be used: %s", made.Label, made.Failed)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -29,7 +30,7 @@ func (jobs *Runner) RunRestores(ctx context.Context) error {
 	if err := jobs.Env.CatchUp(ctx); err != nil {
 		return err
 	}
-	return poll.Every(ctx, pollInterval, func() {
+	return jobs.wakeRestores.Every(ctx, pollInterval, func() {
 		if t := jobs.assignedRestoreTest(); t != nil {
 			jobs.runRestoreTest(ctx, *t)
 		}
@@ -184,7 +185,11 @@ func (jobs *Runner) switchWALAndWait(ctx context.Context, reportStep func(string
 	if err != nil {
 		return err
 	}
+	requestReport := sync.OnceFunc(jobs.RequestReport)
 	err = poll.Until(ctx, poll.Interval, func() (bool, error) {
+		if at, _ := jobs.Archiver.Report(); at.Has(tl, end) {
+			requestReport()
+		}
 		now := jobs.Env.State()
 		if why := now.Nodes[jobs.Env.Self.NodeID].Report.ArchiveError(); why != "" {
 			reportStep(step + ": " + why)
@@ -197,15 +202,15 @@ func (jobs *Runner) switchWALAndWait(ctx context.Context, reportStep func(string
 	return nil
 }
 
-// archiveBackupEnd commits a transaction just after a backup has finished, and waits until the commit is archived.
+// archiveBackupEnd commits a transaction just after a backup's end time, and waits until the commit is archived.
 // Recovery to a target time succeeds only if the archive contains a commit later than that time. Without this commit, a
 // restore to the backup's end time could fail. A failure is only logged, because the next archived WAL segment has the
 // same effect.
-func (jobs *Runner) archiveBackupEnd(ctx context.Context) {
+func (jobs *Runner) archiveBackupEnd(ctx context.Context, ended time.Time) {
 	const timeout = 30 * time.Second
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	poll.Sleep(ctx, time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
+	poll.Sleep(ctx, min(time.Until(ended), time.Second)) // The time is rounded up, and may be from another clock.
 	isAssigned := func() bool { return jobs.assignedBackup() != nil }
 	if err := jobs.runWhile(ctx, isAssigned, jobs.waitUntilArchived); err != nil {
 		jobs.Env.Log.Warn("the WAL written after the backup is not archived yet", "error", err)

@@ -27,16 +27,21 @@ import (
 type Runner struct {
 	Env      *env.Env
 	Archiver *archive.Archiver
+	// RequestReport makes the node report its archived position at once. It must be set before any job runs.
+	RequestReport func()
 
 	pg       *pgmanager.Instance
 	citus    *citus.Pool // nil without Citus
 	tools    *toolCache
 	progress atomic.Pointer[progress.Stats]
+
+	wakeBackups, wakeRestores poll.Signal
 }
 
 // New returns the Runner for a server, including its WAL archiver, and registers the handlers of the backup RPCs.
 func New(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool) *Runner {
 	jobs := &Runner{Env: e, pg: pg, citus: pool, tools: &toolCache{pg: pg, self: e.Self.NodeID}}
+	jobs.wakeBackups, jobs.wakeRestores = poll.NewSignal(), poll.NewSignal()
 	jobs.Archiver = archive.New(archive.Config{
 		Self: e.Self.NodeID, Socket: serverconfig.WALSocket(pg.Host.Config), State: e.State,
 		AwaitCurrentState: e.CatchUp, Jobs: &e.Jobs,
@@ -45,6 +50,18 @@ func New(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool) *Runner {
 	})
 	jobs.handleCalls(e.Router)
 	return jobs
+}
+
+// OnStateChange wakes the archiver, and the loops for which the new replicated state has a job. It never blocks.
+func (jobs *Runner) OnStateChange(s *fsm.State) {
+	jobs.Archiver.NotifyStateChanged()
+	g := s.Groups[jobs.Env.Group()]
+	if g.Backups.Run != nil {
+		jobs.wakeBackups.Notify()
+	}
+	if g.Restore != nil {
+		jobs.wakeRestores.Notify()
+	}
 }
 
 // OpenTool returns the backup tool that the state s names for this node's server, or an error if backups are off.
@@ -135,7 +152,7 @@ const pollInterval = time.Second
 
 // RunBackups runs the backups that the replicated state assigns to this node, until ctx ends.
 func (jobs *Runner) RunBackups(ctx context.Context) error {
-	return poll.Every(ctx, pollInterval, func() {
+	return jobs.wakeBackups.Every(ctx, pollInterval, func() {
 		if run := jobs.assignedBackup(); run != nil {
 			jobs.runBackup(ctx, *run)
 		}
