@@ -101,6 +101,17 @@ func (s Settings) buildNodeConninfo(userOptions Conninfo) string {
 	return options.String()
 }
 
+// DescribeUnverifiedLinks returns the risk that an operator accepts by keeping the citus.node_conninfo among an adopted
+// cluster's parameters, or "" if Citus verifies the other nodes.
+func DescribeUnverifiedLinks(parameters map[string]string) string {
+	options, _ := ParseConninfo(parameters["citus.node_conninfo"]) // Citus refuses a value that cannot be parsed.
+	if strings.HasPrefix(options["sslmode"], "verify-") {
+		return ""
+	}
+	return "Citus will still send passwords to other nodes without verifying them, until you set postgresql_tls to " +
+		"both and then on"
+}
+
 // resolveSocketDirs puts SocketDir first, because postmaster.pid names only the first directory.
 func (s Settings) resolveSocketDirs(value string) (string, error) {
 	dirs, err := ParseSocketDirs(value)

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // TestUsualValues checks that a safe value reaches PostgreSQL, and that a refused value does not.
@@ -60,4 +62,13 @@ func TestUserValuesKeepCitusNodesIdentifiable(t *testing.T) {
 func keepalives(enabled, idle int) string {
 	return fmt.Sprintf("keepalives='%d' keepalives_count='4' keepalives_idle='%d' keepalives_interval='5' ",
 		enabled, idle)
+}
+
+func TestOnlyUnverifiedLinksNeedConsent(t *testing.T) {
+	for value, needsConsent := range map[string]bool{
+		"": true, "sslmode=require": true, "sslmode=verify-ca": false, "sslrootcert=/ca sslmode='verify-full'": false,
+	} {
+		risk := DescribeUnverifiedLinks(map[string]string{"citus.node_conninfo": value})
+		require.Equal(t, needsConsent, risk != "", value)
+	}
 }

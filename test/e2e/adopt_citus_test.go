@@ -100,7 +100,8 @@ func TestAdoptCitus(t *testing.T) {
 	before, running := coord.psql("shop", rows), w3.PID(cluster.Postmaster)
 
 	wantRefusal(t, w3.BootstrapOnly("--adopt"), "the server is a worker, group 3")
-	c.Adopt(coord.Node)
+	wantRefusal(t, coord.BootstrapOnly("--adopt"), "without verifying them")
+	c.Adopt(coord.Node, "--yes")
 	c.WaitPrimary(0)
 	waitOutput(c, "group 7 ("+w7.PG()+") is not managed yet",
 		func() cluster.Result { return coord.CLI("citus", "status") })

@@ -166,6 +166,9 @@ func inspectAdoptedData(
 	}
 	data.notes = listAdoptionNotes(ctx, *cfg, a, !isJoin && !opts.promote && len(data.origin.Awaited) > 0)
 	warnings := listAdoptionWarnings(a, data.parameters)
+	if risk := pgformat.DescribeUnverifiedLinks(a.Parameters); risk != "" && cfg.Citus.Enabled && !isJoin {
+		warnings = append(warnings, risk)
+	}
 	if opts.promote {
 		var more []string
 		more, data.promote, err = planPromotion(ctx, f, *cfg, a, opts.acceptsDataLoss)

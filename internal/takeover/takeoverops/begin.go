@@ -176,8 +176,13 @@ func (p *procedure) describePlan(plan fsm.TakeoverPlan) string {
 	for _, g := range plan.Groups {
 		primaries = append(primaries, p.state.Name(g.Primary.Node))
 	}
-	return fmt.Sprintf("Patroni will be stopped on all hosts of cluster %s, and Matriarch will manage the running "+
+	text := fmt.Sprintf("Patroni will be stopped on all hosts of cluster %s, and Matriarch will manage the running "+
 		"servers (primary: %s).%s", p.state.Cluster.Takeover.Scope, strings.Join(primaries, ", "), p.describeClones())
+	risk := pgformat.DescribeUnverifiedLinks(plan.Parameters[fsm.ClusterScope].Values)
+	if risk != "" && p.state.Cluster.Settings.Citus {
+		text += " " + risk + "."
+	}
+	return text
 }
 
 func (p *procedure) describeClones() string {

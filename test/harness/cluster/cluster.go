@@ -217,9 +217,9 @@ func (n *Node) editConfig() {
 }
 
 // Adopt bootstraps the cluster from the node's existing database, and starts the node.
-func (c *Cluster) Adopt(n *Node) {
+func (c *Cluster) Adopt(n *Node, flags ...string) {
 	c.T.Helper()
-	r := n.BootstrapOnly("--adopt")
+	r := n.BootstrapOnly(append(flags, "--adopt")...)
 	if r.Code != 0 {
 		c.T.Fatalf("adopt %s: exit %d\n%s%s", n.DataDir(), r.Code, r.Out, r.Err)
 	}
