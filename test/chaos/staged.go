@@ -22,12 +22,12 @@ var stages = map[string]struct {
 	rule string
 }{
 	"check": {h3, "C165"}, "pause": {h3, "C170"}, "demote": {h1, "R117"}, "promote": {h2, "R200"},
-	"resume": {h3, "C195"}, "elect": {h3, "C300"}, "record": {h2, "R210"},
+	"resume": {h3, "C195"}, "elect": {h3, "C300"}, "confirm": {h2, "R220"},
 }
 
 var (
 	switchoverStages = []string{"check", "pause", "demote", "promote", "resume"}
-	failoverStages   = []string{"elect", "promote", "record"}
+	failoverStages   = []string{"elect", "promote", "confirm"}
 )
 
 // stagedInjectors returns the injectors of the faults that need a preparation, or the right moment.
