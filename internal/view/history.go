@@ -253,7 +253,8 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	case fsm.EventSlotSafe:
 		return fmt.Sprintf("slot %s is no longer reported as unsafe", e.Subject)
 	case fsm.EventOperationPlanned:
-		return fmt.Sprintf("%s planned for %s by %s", e.Operation, stamp, e.By)
+		name := OperationName(s, fsm.Operation{Kind: e.Operation, To: e.Node})
+		return fmt.Sprintf("%s planned for %s by %s", name, stamp, e.By)
 	case fsm.EventOperationUnplanned:
 		return fmt.Sprintf("scheduled %s will not run: %s", e.Operation, EndingText(e.Ending))
 	case fsm.EventOperationRefused:
@@ -309,6 +310,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		isAboutMember := e.Audit == fsm.AuditNodeTags || e.Audit == fsm.AuditNodeRemoval
 		namesSettings := (e.Audit == fsm.AuditSettings || e.Audit == fsm.AuditConfigChange) && e.Subject != ""
 		return auditWording[e.Audit] + when(isAboutMember, cmp.Or(e.Subject, "an unknown node")) +
+			when(e.Audit == fsm.AuditRestart && e.Node != "", " of "+node) +
 			when(namesSettings, " ("+e.Subject+")") + by
 	case fsm.EventBackupEnded:
 		if !e.Ending.Succeeded() {

@@ -42,6 +42,10 @@ func TestEventText(t *testing.T) {
 			Kind: fsm.EventOperationBegun, Operation: fsm.Failover, Node: node, By: fsm.UserAuthor("ann"),
 			Cause: fsm.CauseLossAccepted,
 		},
+		"restart of work1-1": {Kind: fsm.EventRequest, Audit: fsm.AuditRestart, Node: node},
+		"switchover to work1-1 planned for 2026-03-02T02:00:00Z by ann": {
+			Kind: fsm.EventOperationPlanned, Operation: fsm.Switchover, Node: node, Time: at, By: fsm.UserAuthor("ann"),
+		},
 		"restart requested by ann": {
 			Kind: fsm.EventOperationBegun, Operation: fsm.Restart, Node: node, By: fsm.UserAuthor("ann"),
 		},

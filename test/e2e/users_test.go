@@ -108,7 +108,7 @@ func TestUsers(t *testing.T) {
 		r := n1.CLI("history", "--all")
 		for _, want := range []string{
 			"switchover requested by anna",
-			"restart, requested by anna",
+			"restart of " + old.Name + ", requested by anna",
 			"revision 1): work_mem, requested by anna",
 			"automatic failover was turned on, requested by anna",
 			"reload, requested by anna",

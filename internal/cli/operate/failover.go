@@ -64,6 +64,7 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error)
 		return err
 	}
 	f.WarnOfUnloggedTables(c.Context, st, g.ID)
+	warnOfSchedule(f, st.State, g)
 	if decide.MissesSlotCopies(to) {
 		f.Warn(to.Name + ": " + to.Report.Conditions.Find(fsm.SlotCopiesMissing).String())
 	}

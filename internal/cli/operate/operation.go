@@ -84,6 +84,13 @@ func (p operationPrinter) printOperation(ctx context.Context, g fsm.GroupID, op 
 		op.Kind, group.Of(), render.Time(op.Due), group.Flag())
 }
 
+// warnOfSchedule prints a warning if the group has a scheduled operation, which the planned change does not cancel.
+func warnOfSchedule(f *cmdutil.Factory, s *fsm.State, g fsm.Group) {
+	if warning := view.ScheduleWarning(s, g); warning != "" {
+		f.Warn(warning)
+	}
+}
+
 // describePrimaryChange returns a text that names the group's current primary and the standby that will replace it,
 // with the standby's replication lag.
 func describePrimaryChange(st view.Status, g fsm.Group, candidateID fsm.NodeID) string {

@@ -88,6 +88,7 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	for _, n := range plan.Servers {
 		if g := st.State.Groups[n.Group]; g.Lease.Holder == n.ID {
 			effect = describeClientPause(st.State, g, fsm.Restart, o.Force)
+			warnOfSchedule(f, st.State, g)
 			if o.At.IsZero() {
 				sessions.WriteString(f.Ops.DescribeSessionsToEnd(c.Context, st.State, g.ID))
 			}

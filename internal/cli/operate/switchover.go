@@ -88,6 +88,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return err
 	}
 	f.WarnOfUnloggedTables(c.Context, st, g.ID)
+	warnOfSchedule(f, st.State, g)
 	if c.Bool("dry-run") && !o.At.IsZero() {
 		return previewScheduledSwitchover(c.Context, f, st, g, plan)
 	}

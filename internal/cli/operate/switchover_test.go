@@ -152,6 +152,10 @@ func TestScheduledSwitchover(t *testing.T) {
 	if !strings.Contains(list.Out, "Group 1: switchover to the best candidate planned for 2026-03-02 12:30:00 CET") {
 		t.Errorf("list does not show the scheduled switchover:\n%s", list.Out)
 	}
+	for _, command := range []string{"switchover", "failover", "restart"} {
+		plan := clitest.Invoke(t, f, "", command, "--group", "1", "--dry-run")
+		require.Contains(t, plan.Out, "warning: the switchover stays scheduled for 2026-03-02 12:30:00 CET", plan)
+	}
 	got = clitest.Invoke(t, f, "", "switchover", "--group", "1", "--cancel")
 	drop := f.Submitted[1].(fsm.OperationDrop)
 	require.Zero(t, got.Code, got)
