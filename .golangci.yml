@@ -203,6 +203,7 @@ linters:
           files: ["**/internal/api/ui/*.go", "!$test"]
           allow:
             - $gostd
+            - github.com/yuin/goldmark/v2
             - matriarch/fsm
             - matriarch/citus$
             - matriarch/citus/plan$

@@ -22,7 +22,7 @@ func Names() []string {
 }
 
 // Text returns the Markdown source of the named runbook, and reports whether the runbook exists. Runbooks use only
-// headings, paragraphs, flat lists, fenced blocks, `code`, **bold** and links. A link to NAME.md refers to another
+// headings, paragraphs, flat lists, code blocks, `code`, **bold** and links. A link to NAME.md refers to another
 // runbook.
 func Text(name string) (string, bool) {
 	b, err := files.ReadFile(name + ".md")

@@ -44,8 +44,8 @@ func waitTimedChange(c *cluster.Cluster, g fsm.GroupID, after fsm.Epoch) (last v
 	return last
 }
 
-// TestPage checks the web page of a node with the default configuration during a failover and after the loss of the
-// Raft majority.
+// TestPage checks the web page of a node with the default configuration after a reload, during a failover and after the
+// loss of the Raft majority.
 func TestPage(t *testing.T) {
 	full.Only(t)
 	browser.RequireChromium(t)
@@ -75,6 +75,11 @@ func TestPage(t *testing.T) {
 	b.Navigate("/ui/group/0")
 	b.WaitForText("api.writes is off")
 
+	mustRun(t, n, "reload", n.Name)
+	b.WaitUntil("stale.hidden && /to see reasons/.test(summary.innerText)")
+	b.LogIn(requestPageLink(t, n).Code)
+	c.WaitHealthy()
+
 	old.PowerOff()
 	b.WaitForText("no writes for " + waitTimedChange(c, 0, epoch).Gap())
 
@@ -98,7 +103,7 @@ func TestPageActions(t *testing.T) {
 	c.Flags = slices.DeleteFunc(c.Flags, func(f string) bool { return f == "--no-citus" })
 	n := c.Bootstrap("coord-1")
 	c.Join(0, "coord-2", "coord-3")
-	c.Join(1, "work1-1", "work1-2", "work1-3")
+	workers := c.Join(1, "work1-1", "work1-2", "work1-3")
 	cfg, err := config.Load(n.Config())
 	cfg.API.Writes, cfg.API.TokenFile = "on", filepath.Join(t.TempDir(), "token")
 	token := []byte(strings.Repeat("x", 20))
@@ -137,6 +142,10 @@ func TestPageActions(t *testing.T) {
 	c.WaitHealthy()
 	act("switchover?node="+old.Name, "Type", c.WaitPrimary(1).Name)
 	b.WaitForText("→ " + old.Name)
+	c.WaitHealthy()
+	standby := others(workers, old)[0]
+	act("restart?node="+standby.Name, "Type", standby.Name)
+	b.WaitUntil("/^The restart of " + standby.Name + " .* is done/.test(result.innerText)")
 	c.WaitHealthy()
 	for path, text := range map[string]string{
 		"citus":       "in sync on every primary",

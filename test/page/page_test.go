@@ -1,6 +1,7 @@
 package page
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net/http"
@@ -22,7 +23,10 @@ type site struct {
 	*uitest.Cluster
 	*browser.Tab
 	server       *httptest.Server
-	hung         atomic.Bool
+	hung         atomic.Bool // Requests get no answer, as in a partition between the browser and the node.
+	dead         atomic.Bool // Connections fail at once.
+	latency      atomic.Int64
+	restarted    atomic.Pointer[uitest.Cluster] // If set, it serves the requests.
 	delaysLogout atomic.Bool
 	refreshes    chan struct{}
 }
@@ -34,11 +38,15 @@ func openSite(t *testing.T, state string) *site {
 			<-r.Context().Done()
 			return
 		}
+		if s.dead.Load() {
+			panic(http.ErrAbortHandler)
+		}
+		time.Sleep(time.Duration(s.latency.Load()))
 		if r.URL.Path == "/ui/logout" && s.delaysLogout.Load() {
 			s.serveLogoutLate(w, r)
 			return
 		}
-		s.Handler.ServeHTTP(w, r)
+		cmp.Or(s.restarted.Load(), s.Cluster).Handler.ServeHTTP(w, r)
 		if r.Header.Get("Sec-Fetch-Dest") == "empty" {
 			select {
 			case s.refreshes <- struct{}{}:
@@ -103,7 +111,7 @@ func TestSwitchoverByKeyboard(t *testing.T) {
 	s.FocusAndType("Repeat the dry run", "\r")
 	s.WaitForText("matriarch switchover --group 1 --candidate work1-3")
 	s.FocusAndType("Type work1-2", "work1-2\r")
-	s.WaitForText("A switchover requested by root@h1 (web page, 127.0.0.1) is in progress")
+	s.WaitForText("A switchover to work1-3 requested by root@h1 (web page, 127.0.0.1) is in progress")
 }
 
 // TestPageWarnsAboutStaleData checks the warnings about stale data, with the browser's wall clock set an hour ahead.
@@ -136,7 +144,7 @@ func TestPageWarnsAboutStaleData(t *testing.T) {
 		`stale.querySelector('a[href="https://10.0.0.2:8008/ui/"]')`
 	s.hung.Store(true)
 	s.WaitUntil(lost)
-	t.Log(s.Eval("stale.firstChild.innerText"))
+	t.Log(s.Eval("stale.innerText"))
 	s.hung.Store(false)
 	s.WaitUntil("stale.hidden")
 	s.server.Close()

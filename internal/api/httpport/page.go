@@ -28,12 +28,13 @@ func (p *Port) mountPage(s admin.Node) {
 }
 
 // loginOnlyTLSConfig returns the TLS configuration for an HTTP port that needs HTTPS only for logins to the web UI. TLS
-// handshakes succeed only during the 12 hours after a user has run 'matriarch ui'. At all other times they fail, so
-// that unauthenticated clients cannot read the node's certificate.
+// handshakes fail until a user has run 'matriarch ui' for this node, so that unauthenticated clients cannot read the
+// node's certificate. From then on they succeed, also after a restart, because an open page keeps using HTTPS.
 func (p *Port) loginOnlyTLSConfig() *tls.Config {
+	p.isAwaitingFirstLink.Store(!p.Env.Dir.HasIssuedLoginLink())
 	getConfig := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if !p.page.MayHaveLogins() {
-			return nil, errors.New("no login to the web page is pending or active")
+		if p.isAwaitingFirstLink.Load() {
+			return nil, errors.New("this node has never issued a login link for the web page")
 		}
 		return p.https.GetConfigForClient(hello)
 	}
@@ -52,6 +53,12 @@ func (p *Port) issueLoginLink(
 	if err != nil {
 		return link, rpc.Refusef("logging in requires HTTPS, but this node has no certificate for HTTPS:"+
 			"\nHINT: choose another node, or set api.cert_file (%v)", err)
+	}
+	if p.isAwaitingFirstLink.Swap(false) {
+		if err := p.Env.Dir.RecordLoginLink(); err != nil { // The page is needed most when a disk is full.
+			p.Env.Log.Warn("could not record that the web page is in use; it needs a new login link after a restart",
+				"error", err)
+		}
 	}
 	code := p.page.IssueLoginCode(ctx, ui.Requester{Node: fsm.NodeID(from.NodeID), IsArbiter: from.IsArbiter}, r)
 	return ui.PageLink{

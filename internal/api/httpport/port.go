@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -35,6 +36,8 @@ type Port struct {
 	api   *rest.Server
 	https *tls.Config
 	page  *ui.Server // nil if api.ui is off
+
+	isAwaitingFirstLink atomic.Bool // see loginOnlyTLSConfig
 
 	revocations *revocationFile // nil without api.client_ca_file or certificates.crl_file
 

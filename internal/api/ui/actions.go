@@ -44,10 +44,10 @@ func (a *actionPlan) addEffect(format string, args ...any) {
 	a.Effects = append(a.Effects, fmt.Sprintf(format, args...))
 }
 
-// chooseStandby adds a form field for selecting one of the group's standbys. It returns the standby that the visitor
-// has selected, or the zero Node if none is selected yet.
-func (a *actionPlan) chooseStandby(label string) (chosen fsm.Node, err error) {
-	f := formField{Name: "node", Label: label, Value: a.options.Get("node")}
+// chooseStandby adds a form field for selecting one of the group's standbys. It returns the standby with the given
+// name, or the zero Node if the name is empty.
+func (a *actionPlan) chooseStandby(label, name string) (chosen fsm.Node, err error) {
+	f := formField{Name: "node", Label: label, Value: name}
 	for _, n := range a.state.Members(a.g.ID) {
 		if n.ID != a.g.Lease.Holder {
 			f.Choices, chosen = append(f.Choices, n.Name), either(n.Name == f.Value, n, chosen)
@@ -58,14 +58,14 @@ func (a *actionPlan) chooseStandby(label string) (chosen fsm.Node, err error) {
 	}
 	a.Fields = append(a.Fields, f)
 	if f.Value != chosen.Name {
-		return chosen, fmt.Errorf("the chosen node is not a standby%s", a.label().Of())
+		return chosen, fmt.Errorf("node %q is not a standby%s", name, a.label().Of())
 	}
 	return chosen, nil
 }
 
 func (a *actionPlan) switchover(ctx context.Context) error {
-	a.setTitle("Switch "+a.label().String()+" over?", "Switch over", "matriarch switchover"+a.label().Flag())
-	to, err := a.chooseStandby("New primary")
+	a.Title, a.Command = "Switch "+a.label().String()+" over?", "matriarch switchover"+a.label().Flag()
+	to, err := a.chooseStandby("New primary", a.options.Get("node"))
 	if err != nil {
 		return err
 	}
@@ -93,8 +93,9 @@ func (a *actionPlan) switchover(ctx context.Context) error {
 		return err
 	}
 	from, to := a.state.Nodes[a.g.Lease.Holder], a.state.Nodes[op.Operation.To]
-	a.options.Set("node", to.Name)
 	a.Fields[0].Value = to.Name
+	a.Button = either(o.At.IsZero(), "Switch over to "+to.Name+" now",
+		"Schedule the switchover to "+to.Name+" for "+formatTime(o.At))
 	a.Confirm = from.Name
 	a.Command = a.Command + " --candidate " + to.Name
 	a.addEffect("%s (%s behind) becomes the primary, and %s its standby. No commit is lost.", to.Name,
@@ -123,7 +124,9 @@ func (a *actionPlan) cancel(context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.setTitle("Cancel the "+string(op.Kind)+a.label().Of()+"?", "Cancel the "+string(op.Kind),
+	name := view.OperationName(a.state, *op) +
+		either(op == a.g.Scheduled, " scheduled for "+formatTime(op.Due), " that is in progress")
+	a.setTitle("Cancel the "+string(op.Kind)+a.label().Of()+"?", "Cancel the "+name,
 		"matriarch "+string(op.Kind)+a.label().Flag()+" --cancel")
 	a.addEffect("The %s that %s requested is cancelled. The primary is unchanged.", op.Kind, op.By.String())
 	a.subject, a.cmd = op.ID, drop
@@ -138,7 +141,7 @@ func (a *actionPlan) setAutomaticFailover(on bool) error {
 }
 
 func (a *actionPlan) pause(context.Context) error {
-	a.setTitle("Pause automatic failover"+a.label().In()+"?", "Pause failover",
+	a.setTitle("Pause automatic failover"+a.label().In()+"?", "Pause failover"+a.label().In()+" now",
 		"matriarch config set"+a.label().Flag()+" automatic_failover=false")
 	a.addEffect("Clients are not affected now. If the primary fails, %s accepts no writes until the primary is back "+
 		"or an operator fails over.", a.label())
@@ -146,7 +149,7 @@ func (a *actionPlan) pause(context.Context) error {
 }
 
 func (a *actionPlan) resume(context.Context) error {
-	a.setTitle("Resume automatic failover"+a.label().In()+"?", "Resume failover",
+	a.setTitle("Resume automatic failover"+a.label().In()+"?", "Resume failover"+a.label().In()+" now",
 		"matriarch config set"+a.label().Flag()+" automatic_failover=true")
 	a.addEffect("%s", either(a.g.HasHolder(), "If the primary fails, a standby takes over.",
 		"There is no primary: an election starts immediately."))
@@ -154,8 +157,8 @@ func (a *actionPlan) resume(context.Context) error {
 }
 
 func (a *actionPlan) beginMaintenance(ctx context.Context) error {
-	a.setTitle("Begin maintenance"+a.label().Of()+"?", "Begin maintenance", "matriarch maintenance begin"+
-		a.label().Flag())
+	a.setTitle("Begin maintenance"+a.label().Of()+"?", "Begin maintenance"+a.label().Of()+" now",
+		"matriarch maintenance begin"+a.label().Flag())
 	text := cmp.Or(a.options.Get("for"), "4h")
 	a.Fields = []formField{{Name: "for", Label: "Alert if it lasts longer than", Type: "text", Value: text}}
 	d, _ := fsm.ParseDuration(text) // Malformed text gives 0, which is refused below.
@@ -179,7 +182,8 @@ func (a *actionPlan) beginMaintenance(ctx context.Context) error {
 // changed its role (primary or standby) during the maintenance. In that case an operator may have to choose which
 // server's data to keep, and only the command line offers that choice.
 func (a *actionPlan) endMaintenance(ctx context.Context) error {
-	a.setTitle("End maintenance"+a.label().Of()+"?", "End maintenance", "matriarch maintenance end"+a.label().Flag())
+	a.setTitle("End maintenance"+a.label().Of()+"?", "End maintenance"+a.label().Of()+" now",
+		"matriarch maintenance end"+a.label().Flag())
 	a.addEffect("Matriarch manages PostgreSQL again, and %s stays the primary.", a.state.Name(a.g.Lease.Holder))
 	end, err := a.runner.PlanMaintenanceEnd(ctx, a.state, a.g, ops.MaintenanceOptions{RequireUnchanged: true})
 	if err == nil {
@@ -189,15 +193,19 @@ func (a *actionPlan) endMaintenance(ctx context.Context) error {
 }
 
 func (a *actionPlan) restart(ctx context.Context) error {
-	a.setTitle("Restart a standby"+a.label().Of()+"?", "Restart", "matriarch restart"+a.label().Flag()+
-		" --role standby")
-	n, err := a.chooseStandby("Standby")
-	switch {
-	case err != nil:
-		return err
-	case n.ID == "":
-		return errors.New("choose a standby")
+	a.Title = "Restart a standby" + a.label().Of() + "?"
+	a.Command = "matriarch restart" + a.label().Flag() + " --role standby"
+	name := a.options.Get("node")
+	for _, n := range a.state.Members(a.g.ID) {
+		if name == "" && n.ID != a.g.Lease.Holder {
+			name = n.Name
+		}
 	}
+	n, err := a.chooseStandby("Standby", name)
+	if err != nil {
+		return err
+	}
+	a.Button = "Restart " + n.Name + " now"
 	a.Command, a.Confirm = "matriarch restart --node "+n.Name, n.Name
 	a.addEffect("PostgreSQL on %s shuts down cleanly and starts again. Its sessions are terminated.", n.Name)
 	if set := a.g.Sync.Target(); set.Has(n.ID) && len(set.S) <= set.K {
@@ -208,15 +216,21 @@ func (a *actionPlan) restart(ctx context.Context) error {
 	restart, err := a.runner.PlanRestart(ctx, a.state, ops.RestartOptions{
 		Groups: []fsm.GroupID{n.Group}, Node: n.ID, RequireHealthy: true, NoWait: true,
 	})
-	if err == nil {
-		a.run = restart.Run
+	if err != nil {
+		return err
 	}
-	return err
+	st, err := a.runner.FetchStatus(ctx, n)
+	if err != nil || st.Self == nil {
+		return fmt.Errorf("node %s is not responding", n.Name)
+	}
+	a.run = restart.Run
+	a.standbyRestart = &standbyRestart{node: n, at: a.runner.Now(), oldPostmaster: st.Self.Postmaster}
+	return nil
 }
 
 func (a *actionPlan) stopRebalance(ctx context.Context) error {
 	a.Title = "Stop the rebalance?"
-	a.Button = "Stop the rebalance"
+	a.Button = "Stop the rebalance now"
 	a.Command = "matriarch citus rebalance --stop"
 	jobs, err := citusops.FetchActiveJobs(ctx, a.runner, citusops.MoveOptions{})
 	for _, database := range slices.Sorted(maps.Keys(jobs)) {

@@ -19,7 +19,7 @@ import (
 )
 
 // collectTimeout is how long a page waits for the answers of other nodes. It must stay well below 3 s, after which the
-// script in the browser reports that this node does not answer.
+// script in the browser reports that the state is unknown.
 const collectTimeout = 700 * time.Millisecond
 
 var errPending = errors.New("no answer yet")

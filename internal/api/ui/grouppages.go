@@ -20,7 +20,9 @@ type groupBody struct {
 	Lease         string
 	LeftMS, TTLMS int64
 	Sync, IfLost  string
-	Work          string
+	Work          string // the running operation, or else the last one
+	Scheduled     string
+	Restart       string // the result of the visitor's restart of a standby
 	Members       []memberDetails
 	Problems      []view.Problem
 	Changes       []changeChart
@@ -40,7 +42,7 @@ func (p *pageData) fillGroup() {
 	g := p.st.State.Groups[p.Group]
 	b := groupBody{
 		Lease: "No member holds the primary's lease.", IfLost: view.DescribeTakeover(p.st, g),
-		Work:    describeOperation(g),
+		Work:    describeOperation(p.st.State, g),
 		Changes: p.buildChangeCharts(view.ChangesOf(p.st.State, p.Group), 5),
 	}
 	for _, v := range p.cluster.Groups {
@@ -71,6 +73,13 @@ func (p *pageData) fillGroup() {
 	isElsewhere := func(t view.Problem) bool { return t.Group != p.Group }
 	b.Problems = view.MergeProblems(slices.DeleteFunc(slices.Clone(p.cluster.Problems), isElsewhere))
 	b.Actions = p.offeredActions(g)
+	if op := g.Scheduled; op != nil {
+		b.Scheduled = fmt.Sprintf("A %s at %s, requested by %s.", view.OperationName(p.st.State, *op),
+			formatTime(op.Due), op.By)
+	}
+	if restart, ok := p.s.restarts.get(p.s.now(), p.r.FormValue("restart"), false); ok {
+		b.Restart = restart.describe(p.nodeStates[restart.node.ID])
+	}
 	p.Title, p.Body = p.GroupTitle(p.Group, "Cluster"), b
 }
 
@@ -97,19 +106,17 @@ func (p *pageData) newMemberDetails(m view.Member) memberDetails {
 	return out
 }
 
-// describeOperation describes the group's running or scheduled switchover, failover or restart. If there is none, it
-// says how the last operation ended.
-func describeOperation(g fsm.Group) string {
+// describeOperation describes the group's running switchover, failover or restart. If there is none, it says how the
+// last operation ended.
+func describeOperation(s *fsm.State, g fsm.Group) string {
 	switch {
 	case g.Op != nil:
-		return fmt.Sprintf("A %s requested by %s is in progress%s.", g.Op.Kind, g.Op.By.String(),
+		return fmt.Sprintf("A %s requested by %s is in progress%s.", view.OperationName(s, *g.Op), g.Op.By.String(),
 			either(g.Op.Phase == "", "", "; its current step is to "+g.Op.Phase.Describe(g.Op.Kind)))
-	case g.Scheduled != nil:
-		return fmt.Sprintf("%s planned a %s for %s.", g.Scheduled.By.String(), g.Scheduled.Kind,
-			formatTime(g.Scheduled.Due))
 	case g.LastOp != nil:
-		return fmt.Sprintf("The %s requested at %s %s: %s.", g.LastOp.Kind, formatTime(g.LastOp.At),
-			either(g.LastOp.Succeeded(), "is done", "was aborted"), view.EndingText(g.LastOp.Ending))
+		ending := view.EndingText(g.LastOp.Ending)
+		return fmt.Sprintf("The %s requested at %s %s%s.", view.OperationName(s, *g.LastOp), formatTime(g.LastOp.At),
+			either(g.LastOp.Succeeded(), "is done", "was aborted"), either(ending == "", "", ": "+ending))
 	}
 	return ""
 }
@@ -123,13 +130,14 @@ func (p *pageData) offeredActions(g fsm.Group) (out []link) {
 		}
 	}
 	calm := g.IsOpen() && g.Op == nil && g.Maintenance == nil
-	offer(calm, "Switch over", "switchover")
+	hasStandby := len(p.st.State.Members(g.ID)) > 1
+	offer(calm && hasStandby, "Switch over", "switchover")
 	offer(g.Scheduled != nil || g.Op.BlocksClients() && !g.Op.IsIrreversible(), "Cancel the operation", "cancel")
 	offer(!g.AutoFailoverOff, "Pause failover", "pause")
 	offer(g.AutoFailoverOff, "Resume failover", "resume")
 	offer(calm, "Begin maintenance", "maintenance-begin")
 	offer(g.Maintenance != nil, "End maintenance", "maintenance-end")
-	offer(calm && len(p.st.State.Members(g.ID)) > 1, "Restart a standby", "restart")
+	offer(calm && hasStandby, "Restart a standby", "restart")
 	return out
 }
 

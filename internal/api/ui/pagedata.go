@@ -244,8 +244,8 @@ func (p *pageData) newCard(g view.Group) groupCard {
 	if op := g.Operation; op != nil {
 		c.Marks = append(c.Marks, string(op.Kind)+" in progress")
 	}
-	if op := g.Planned; op != nil {
-		c.Marks = append(c.Marks, string(op.Kind)+" planned for "+formatTime(op.Due))
+	if op := p.st.State.Groups[g.ID].Scheduled; op != nil {
+		c.Marks = append(c.Marks, view.OperationName(p.st.State, *op)+" planned for "+formatTime(op.Due))
 	}
 	for _, m := range p.cluster.Members {
 		if m.Group == g.ID {
@@ -320,6 +320,9 @@ func (p *pageData) fillPublicOverview() {
 		sum.Grade, sum.Headline = view.Down, strings.Join(down, ". ")
 	case !p.cluster.Healthy:
 		sum.Grade, sum.Headline = view.Risk, sum.Headline+", but there is a problem"
+	case slices.ContainsFunc(p.cluster.Groups, func(g view.Group) bool { return g.Paused || g.Maintenance != nil }):
+		sum.Sign = "="
+		sum.Headline += ". Automatic failover is off" + either(p.ShowsGroups(), " in at least one group", "")
 	}
 	sum.Sign = cmp.Or(sum.Sign, sum.Grade.Sign())
 	p.Title = "Overview"
@@ -328,9 +331,9 @@ func (p *pageData) fillPublicOverview() {
 }
 
 // ClusterName returns the cluster's name or short ID, which /patroni also shows to unauthenticated clients. It is empty
-// if the page is rendered without the cluster state.
+// if the page is rendered without the cluster state, or if the client may not read anything.
 func (p *pageData) ClusterName() string {
-	if p.st.State == nil {
+	if p.st.State == nil || p.Who == nil && p.s.cfg.ReadsClosed {
 		return ""
 	}
 	return p.st.State.Cluster.DisplayName()

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"strings"
@@ -34,16 +35,19 @@ type actionPlan struct {
 	Confirm       string // a name that the visitor has to type
 	Reason        bool   // The visitor has to give a reason.
 	Refusal       string
+	Notice        string // why the visitor's previous confirmation changed nothing
 	Form          string // the single-use token of the confirmation form, once the dry run has passed
 
 	runner  *ops.Runner // acts with the visitor's permissions
 	st      view.Status
 	state   *fsm.State // read through the Raft log
 	g       fsm.Group
-	subject string                      // identifies the operation or the Citus jobs that the action cancels
-	options url.Values                  // the form's values, plus those that the dry run chose
+	subject string                      // identifies the operations or the Citus jobs that the plan mentions
+	options url.Values                  // the values that the visitor has entered
 	cmd     fsm.Command                 // the Raft command; nil if the action only makes an RPC
 	run     func(context.Context) error // executes the action; if nil, cmd is submitted
+
+	standbyRestart *standbyRestart // nil for all other actions
 }
 
 type formField struct {
@@ -52,13 +56,43 @@ type formField struct {
 }
 
 // confirmationForm is the server's record of a confirmation page that it showed after a successful dry run of an
-// action. The record permits one execution of the action, provided that the group's lease and the action's command have
-// not changed since the dry run.
+// action. The record permits one execution of the action, provided that the form's fields, the group's lease and the
+// action's command have not changed since the dry run.
 type confirmationForm struct {
 	who, path, command, subject string
 	lease                       fsm.Lease
 	epoch                       fsm.Epoch
-	options                     url.Values
+	options                     url.Values // the values of the fields as the page showed them
+	confirm                     string
+	needsReason                 bool
+}
+
+// maxReasonLength is the maximum number of characters in the reason that a visitor gives for an action.
+const maxReasonLength = 100
+
+// checkInput returns an error unless the submitted values confirm exactly the plan that the page showed.
+func (f confirmationForm) checkInput(posted url.Values) error {
+	for name := range f.options {
+		if posted.Get(name) != f.options.Get(name) {
+			return errors.New("the options differed from those of the dry run")
+		}
+	}
+	switch reason := strings.TrimSpace(posted.Get("reason")); {
+	case strings.TrimSpace(posted.Get("confirm")) != f.confirm:
+		return fmt.Errorf("the name that you typed is not %s", f.confirm)
+	case f.needsReason && reason == "", len([]rune(reason)) > maxReasonLength, ops.HasUnprintable(reason):
+		return fmt.Errorf("the reason must have 1 to %d printable characters", maxReasonLength)
+	}
+	return nil
+}
+
+// extractOptions returns those values of a submitted form that are options of the action.
+func extractOptions(posted url.Values) url.Values {
+	options := maps.Clone(posted)
+	for _, name := range []string{"form", "confirm", "reason", "repeat"} {
+		options.Del(name)
+	}
+	return options
 }
 
 // denyReason says why the client may not execute actions, or returns "" if it may. It need not check for HTTPS, because
@@ -133,8 +167,16 @@ func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason str
 		Node: p.s.cfg.Source, Log: p.s.cfg.Log, By: by, Request: p.describeAction(""), Authorize: authorize,
 	}
 	a.runner = &ops.Runner{Client: client, By: by, Now: p.s.now}
-	if err := actions[p.r.PathValue("action")](a, ctx); err != nil || a.cmd == nil {
+	action := p.r.PathValue("action")
+	if err := actions[action](a, ctx); err != nil {
 		return a, err
+	}
+	if a.g.Scheduled != nil && action != "cancel" && action != "rebalance-stop" {
+		a.addEffect("%s.", capitalize(view.ScheduleWarning(state, a.g)))
+		a.subject = a.g.Scheduled.ID
+	}
+	if a.cmd == nil {
+		return a, nil
 	}
 	return a, a.runner.CheckCommands(ctx, a.st, a.cmd)
 }
@@ -148,57 +190,78 @@ func (a *actionPlan) execute(ctx context.Context) error {
 }
 
 func (s *Server) serveDryRun(w http.ResponseWriter, r *http.Request) {
-	p := s.newPageData(r)
-	if !s.admitAction(w, p) {
-		return
+	if p := s.newPageData(r); s.admitAction(w, p) {
+		s.renderDryRun(w, p, r.URL.Query(), nil)
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), actionTimeout)
+}
+
+// renderDryRun performs a dry run, and shows its plan with a new confirmation form. If the visitor has just submitted
+// a form with invalid input, inputErr says what was wrong.
+func (s *Server) renderDryRun(w http.ResponseWriter, p *pageData, options url.Values, inputErr error) {
+	ctx, cancel := context.WithTimeout(p.r.Context(), actionTimeout)
 	defer cancel()
-	a, err := p.buildPlan(ctx, r.URL.Query(), "")
+	a, err := p.buildPlan(ctx, options, "")
 	if err != nil {
 		a.Refusal = err.Error()
 	} else {
+		shown := url.Values{}
+		for _, field := range a.Fields {
+			shown.Set(field.Name, field.Value)
+		}
 		a.Form = s.forms.put(s.now(), p.Who.Name, confirmationForm{
-			p.Who.Name, p.Path, a.Command, a.subject, a.g.Lease,
-			a.g.Epoch, a.options,
+			who: p.Who.Name, path: p.Path, command: a.Command, subject: a.subject, lease: a.g.Lease, epoch: a.g.Epoch,
+			options: shown, confirm: a.Confirm, needsReason: a.Reason,
 		})
+	}
+	status := http.StatusOK
+	if inputErr != nil {
+		status, a.Notice = http.StatusConflict, inputErr.Error()
 	}
 	p.Title = a.Title
 	p.At = formatTime(s.now())
 	p.Body = a
-	s.render(w, p, http.StatusOK, "action")
+	s.render(w, p, status, "action")
 }
 
-// maxReasonLength is the maximum number of characters in the reason that a visitor gives for an action.
-const maxReasonLength = 100
-
-// executeAction handles a submitted confirmation form. It repeats the dry run, and executes the action if the result is
-// unchanged. The action continues if the browser disconnects.
-func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
+// submitForm handles both buttons of an action's form. The options and the confirmation are one form, so that the
+// server sees the values that the visitor sees, whatever the browser has restored or the script has missed.
+func (s *Server) submitForm(w http.ResponseWriter, r *http.Request) {
 	p := s.newPageData(r)
 	if !s.admitAction(w, p) {
 		return
 	}
-	f, ok := s.forms.get(s.now(), r.PostFormValue("form"), true)
-	if !ok || f.who != p.Who.Name || f.path != p.Path {
-		s.renderMessage(w, p, http.StatusConflict, "Form already used", "This form was submitted before, or is older "+
-			"than ten minutes. This request changed nothing. Check the current state before you try again.")
+	if r.PostFormValue("repeat") != "" {
+		http.Redirect(w, r, p.Path+"?"+extractOptions(r.PostForm).Encode(), http.StatusSeeOther)
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), actionTimeout)
+	secret := r.PostFormValue("form")
+	f, ok := s.forms.get(s.now(), secret, false)
+	if ok && f.who == p.Who.Name && f.path == p.Path {
+		if err := f.checkInput(r.PostForm); err != nil {
+			p.describeAction(f.command).Log(s.cfg.Log, false)
+			s.renderDryRun(w, p, extractOptions(r.PostForm), err)
+			return
+		}
+		if _, isUnused := s.forms.get(s.now(), secret, true); isUnused {
+			s.executeAction(w, p, f)
+			return
+		}
+	}
+	s.renderMessage(w, p, http.StatusConflict, "Form already used", "This form was submitted before, or is older "+
+		"than ten minutes. This request changed nothing. Check the current state before you try again.")
+}
+
+// executeAction repeats the dry run of a confirmed action, and executes the action if the result is unchanged. The
+// action continues if the browser disconnects.
+func (s *Server) executeAction(w http.ResponseWriter, p *pageData, f confirmationForm) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(p.r.Context()), actionTimeout)
 	defer cancel()
-	reason := strings.TrimSpace(r.PostFormValue("reason"))
-	a, err := p.buildPlan(ctx, f.options, reason)
+	a, err := p.buildPlan(ctx, f.options, strings.TrimSpace(p.r.PostFormValue("reason")))
 	switch {
 	case a.state != nil && (a.g.Epoch != f.epoch || a.g.Lease != f.lease):
 		err = errors.New("the primary has changed since the dry run")
-	case err != nil:
-	case a.Command != f.command || a.subject != f.subject:
+	case err == nil && (a.Command != f.command || a.subject != f.subject):
 		err = errors.New("the cluster state has changed since the dry run")
-	case strings.TrimSpace(r.PostFormValue("confirm")) != a.Confirm:
-		err = fmt.Errorf("the name that you typed is not %s", a.Confirm)
-	case a.Reason && reason == "", len([]rune(reason)) > maxReasonLength, ops.HasUnprintable(reason):
-		err = fmt.Errorf("enter a reason of 1 to %d printable characters", maxReasonLength)
 	}
 	if err != nil {
 		p.describeAction(f.command).Log(s.cfg.Log, false)
@@ -216,7 +279,17 @@ func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
 		s.renderMessage(w, p, http.StatusServiceUnavailable, "Not confirmed",
 			"Check the current state before you try again: "+err.Error())
 	default:
-		http.Redirect(w, r, either(r.PathValue("action") == "rebalance-stop", "/ui/citus",
-			fmt.Sprintf("/ui/group/%d", p.Group)), http.StatusSeeOther)
+		http.Redirect(w, p.r, s.prepareResultPage(p, a), http.StatusSeeOther)
 	}
+}
+
+// prepareResultPage returns the path of the page that shows the result of an executed action.
+func (s *Server) prepareResultPage(p *pageData, a *actionPlan) string {
+	switch {
+	case p.r.PathValue("action") == "rebalance-stop":
+		return "/ui/citus"
+	case a.standbyRestart != nil:
+		return fmt.Sprintf("/ui/group/%d?restart=%s", p.Group, s.restarts.put(s.now(), p.Who.Name, a.standbyRestart))
+	}
+	return fmt.Sprintf("/ui/group/%d", p.Group)
 }

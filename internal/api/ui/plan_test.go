@@ -6,8 +6,10 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
+	"regexp"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -32,8 +34,14 @@ func (v *pageClient) dryRun(path, command, confirm, reason string) url.Values {
 		v.t.Fatalf("the dry run of %s changed the state", path)
 	}
 	secret := formSecret.FindStringSubmatch(w.Body.String())[1]
-	return url.Values{"form": {secret}, "confirm": {confirm}, "reason": {reason}}
+	form := url.Values{"form": {secret}, "confirm": {confirm}, "reason": {reason}}
+	for _, m := range optionField.FindAllStringSubmatch(w.Body.String(), -1) {
+		form.Set(m[1], m[2]+m[3])
+	}
+	return form
 }
+
+var optionField = regexp.MustCompile(`name="(node|at|for)"(?:>.*?<option selected>([^<]*)| type="\S+" value="([^"]*))`)
 
 func TestActions(t *testing.T) {
 	v := newOperatorClient(t, "healthy")
@@ -119,6 +127,10 @@ func TestRefusalsChangeNothing(t *testing.T) {
 		"old dry run":    {func(v *pageClient, _ url.Values) { v.advanceClock(11 * time.Minute) }, switchover, 409},
 		"wrong name":     {func(_ *pageClient, f url.Values) { f.Set("confirm", "work1-1") }, switchover, 409},
 		"escape code":    {func(_ *pageClient, f url.Values) { f.Set("reason", "\x1b[2J") }, switchover, 409},
+		"another node":   {func(_ *pageClient, f url.Values) { f.Set("node", "work1-3") }, switchover, 409},
+		"another time":   {func(_ *pageClient, f url.Values) { f.Set("at", "2030-03-02T03:00") }, switchover, 409},
+		"repeat button":  {func(_ *pageClient, f url.Values) { f.Set("repeat", "yes") }, switchover, 303},
+		"new schedule":   {func(v *pageClient, _ url.Values) { v.scheduleSwitchover() }, switchover, 409},
 		"changed epoch":  {func(v *pageClient, _ url.Values) { v.Elect("work1-2") }, switchover, 409},
 		"candidate gone": {func(v *pageClient, _ url.Values) { v.Silent = []fsm.NodeID{"work1-1"} }, switchover, 409},
 		"cut off":        {func(v *pageClient, _ url.Values) { v.LeaderlessFor = time.Minute }, switchover, 409},
@@ -149,6 +161,75 @@ func TestRefusalsChangeNothing(t *testing.T) {
 			}
 		})
 	}
+}
+
+func (v *pageClient) scheduleSwitchover() {
+	v.Apply(fsm.OperationPut{Group: 1, Operation: fsm.Operation{
+		ID: "later", Kind: fsm.Switchover, To: "work1-3", By: fsm.UserAuthor("anna"), Due: v.Now.Add(time.Hour),
+	}})
+}
+
+func TestMistypedConfirmationKeepsTheForm(t *testing.T) {
+	v := newOperatorClient(t, "healthy")
+	form := v.dryRun(switchover+"?node=work1-3", "switchover", "work1-", "")
+	w := v.post(switchover, form)
+	v.wantResponse(w, 409, "Nothing was changed: the name that you typed is not work1-2")
+	v.wantResponse(w, 409, "Switch over to work1-3 now")
+	form.Set("confirm", "work1-2")
+	v.wantResponse(v.post(switchover, form), 303, "")
+}
+
+func TestPlanAndResultMentionTheSchedule(t *testing.T) { synctest.Test(t, checkScheduleIsMentioned) }
+
+func checkScheduleIsMentioned(t *testing.T) {
+	v := newOperatorClient(t, "healthy")
+	v.scheduleSwitchover()
+	v.wantResponse(v.get(switchover), 200, "The switchover to work1-3 stays scheduled for 2030-03-01 05:14:00 CET")
+	v.wantResponse(v.get("/ui/group/1/cancel"), 200, "Cancel the switchover to work1-3 scheduled for 2030-03-01 05:14")
+	v.wantResponse(v.post(switchover, v.dryRun(switchover, "switchover", "work1-2", "")), 303, "")
+	v.Apply(fsm.OperationDrop{Group: 1, ID: v.State.Groups[1].Op.ID, Reason: fsm.Quote("a lock")})
+	w := v.get("/ui/group/1")
+	v.wantResponse(w, 200, "The switchover to work1-1 requested at 2030-03-01 04:14:00 CET was aborted: a lock.")
+	v.wantResponse(w, 200, "A switchover to work1-3 at 2030-03-01 05:14:00 CET, requested by anna.")
+}
+
+func TestRestartShowsItsResult(t *testing.T) { synctest.Test(t, checkRestartResult) }
+
+func checkRestartResult(t *testing.T) {
+	const restart = "/ui/group/1/restart"
+	v := newOperatorClient(t, "healthy")
+	v.wantResponse(v.get(restart), 200, "Restart work1-1 now")
+	result := v.post(restart, v.dryRun(restart, "restart --node work1-1", "work1-1", "")).Header().Get("Location")
+	for _, step := range []struct {
+		postmaster int
+		silent     []fsm.NodeID
+		want       string
+	}{
+		{v.Postmaster, nil, "is in progress: PostgreSQL has not stopped yet"},
+		{0, nil, "is in progress: "},
+		{0, []fsm.NodeID{"work1-1"}, "has no known result"},
+		{101, nil, "is done"},
+		{0, nil, "is done"},
+	} {
+		v.Postmaster, v.Silent = step.postmaster, step.silent
+		v.advanceClock(time.Second)
+		v.wantResponse(v.get(result), 200, "The restart of work1-1 requested at 2030-03-01 04:14:00 CET "+step.want)
+	}
+	v.wantResponse(v.get("/ui/history"), 200, "restart of work1-1, requested by root@h1")
+}
+
+func TestGroupWithoutStandbyOffersNoSwitchover(t *testing.T) { synctest.Test(t, checkLonePrimary) }
+
+func checkLonePrimary(t *testing.T) {
+	v := newOperatorClient(t, "healthy")
+	e := v.State.Groups[1].Epoch
+	v.Apply(
+		fsm.SyncPropose{Group: 1, Epoch: e}, fsm.SyncConfirm{Group: 1, Epoch: e},
+		fsm.NodeRemove{Node: "work1-1"}, fsm.NodeRemove{Node: "work1-3"},
+	)
+	page := v.get("/ui/group/1").Body.String()
+	require.Contains(t, page, "Begin maintenance…")
+	require.NotContains(t, page, "Switch over…")
 }
 
 func TestLoginWithoutLeader(t *testing.T) {
@@ -214,9 +295,6 @@ func TestSessionsEnd(t *testing.T) {
 			for range 25 {
 				v.wantResponse(v.get("/ui/history"), 200, "")
 				v.advanceClock(29 * time.Minute)
-			}
-			if v.Page.MayHaveLogins() {
-				v.t.Error("MayHaveLogins is still true after the session's maximum lifetime")
 			}
 		},
 	} {

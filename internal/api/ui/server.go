@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"net/http"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"matriarch/internal/citusops"
@@ -58,7 +57,7 @@ var files embed.FS
 // templates returns the HTML templates. They are parsed on first use, so that the sentinel and the command line, which
 // run the same binary, do not pay for parsing them.
 var templates = sync.OnceValue(func() *template.Template {
-	funcs := template.FuncMap{"time": formatTime, "inline": renderInline, "capitalize": capitalize}
+	funcs := template.FuncMap{"time": formatTime, "markdown": renderMarkdown, "capitalize": capitalize}
 	return template.Must(template.New("").Funcs(funcs).ParseFS(files, "templates/*.html"))
 })
 
@@ -82,14 +81,14 @@ type Server struct {
 	renderSlots chan struct{}
 	clients     limit.Semaphores // limits the render slots of each client
 
-	lastCodeAt atomic.Pointer[time.Time] // when the last login code was issued
-	codes      secretStore[visitor]
-	sessions   secretStore[visitor]
-	forms      secretStore[confirmationForm]
-	statuses   fetchCache[view.Status]
-	citus      fetchCache[[]citusops.Answer]
-	lags       lagHistory
-	denials    limit.LogRate
+	codes    secretStore[visitor]
+	sessions secretStore[visitor]
+	forms    secretStore[confirmationForm]
+	restarts secretStore[*standbyRestart]
+	statuses fetchCache[view.Status]
+	citus    fetchCache[[]citusops.Answer]
+	lags     lagHistory
+	denials  limit.LogRate
 }
 
 // New returns a Server. The caller must also start Run, which collects the samples for the charts of replication lag.
@@ -98,6 +97,7 @@ func New(cfg Config) *Server {
 	s.codes.lifetime, s.codes.idleTimeout = time.Minute, time.Minute
 	s.sessions.lifetime, s.sessions.idleTimeout = 12*time.Hour, 30*time.Minute
 	s.forms.lifetime, s.forms.idleTimeout = 10*time.Minute, 10*time.Minute
+	s.restarts.lifetime, s.restarts.idleTimeout = s.sessions.lifetime, s.sessions.idleTimeout
 	s.statuses.interval, s.statuses.timeout = time.Second, time.Second
 	s.citus.interval, s.citus.timeout = 5*time.Second, 15*time.Second
 	mux := http.NewServeMux() // The HTTP port has already removed a trailing slash from the path.
@@ -110,7 +110,7 @@ func New(cfg Config) *Server {
 	mux.HandleFunc("GET /ui/runbook", s.serveRunbook)
 	mux.HandleFunc("GET /ui/runbook/{name}", s.serveRunbook)
 	mux.HandleFunc("GET /ui/group/{group}/{action}", s.serveDryRun)
-	mux.HandleFunc("POST /ui/group/{group}/{action}", s.executeAction)
+	mux.HandleFunc("POST /ui/group/{group}/{action}", s.submitForm)
 	mux.HandleFunc("GET /ui/login", func(w http.ResponseWriter, r *http.Request) {
 		s.renderLoginForm(w, r, http.StatusOK, "")
 	})

@@ -167,7 +167,7 @@ func checkPublicPages(t *testing.T) {
 			v := newAnonymousClient(t, state, rest.Access{ReadsClosed: closed, Writes: true})
 			confidential := `10\.0\.|anna|onerror|epoch|work_mem|pgbackrest|\b[CR]\d{3}\b|` + uitest.Secret
 			if closed {
-				confidential += `|coord-|work1|take`
+				confidential += `|coord-|work1|take|· cluster ·`
 			}
 			for _, path := range append([]string{"/ui/login", "/ui/nothing"}, uitest.Pages...) {
 				if leaked := regexp.MustCompile(confidential).FindString(v.get(path).Body.String()); leaked != "" {
@@ -178,6 +178,9 @@ func checkPublicPages(t *testing.T) {
 	}
 	v := newAnonymousClient(t, "no-primary", rest.Access{})
 	v.wantResponse(v.get("/ui/group/1"), 200, "Group 1 is not accepting writes")
+	v = newAnonymousClient(t, "healthy", rest.Access{})
+	v.Apply(fsm.MaintenanceSet{Group: 1, On: true, By: fsm.UserAuthor("anna"), For: time.Hour})
+	v.wantResponse(v.get("/ui/"), 200, `>=</span> <p id="headline">All groups accept writes. Automatic failover is off`)
 	v = newAnonymousClient(t, "no-leader", rest.Access{})
 	v.wantResponse(v.get("/ui/"), 200, "No Raft majority: ")
 	v = newAnonymousClient(t, "healthy", rest.Access{})
@@ -197,11 +200,12 @@ func TestRunbooksRender(t *testing.T) {
 		v.wantResponse(v.get("/ui/runbook"), 200, `href="/ui/runbook/`+name+`"`)
 		w := v.get("/ui/runbook/" + name)
 		v.wantResponse(w, 200, "<p>")
-		markdown := regexp.MustCompile("(`|\\*\\*|]\\(|\\|---).{0,40}")
+		markdown := regexp.MustCompile("(`|\\*\\*|]\\(|\\|---|raw HTML omitted|\\.md\").{0,40}")
 		if left := markdown.FindString(code.ReplaceAllString(w.Body.String(), "")); left != "" {
 			t.Errorf("%s has Markdown that the page does not render: %s", name, left)
 		}
 	}
+	v.wantResponse(v.get("/ui/runbook/takeover"), 200, "<pre><code>systemctl disable --now matriarch\nrm -f ")
 	v.wantResponse(v.get("/ui/runbook/none"), 404, "")
 }
 

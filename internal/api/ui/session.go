@@ -156,15 +156,7 @@ func (s *Server) IssueLoginCode(ctx context.Context, from Requester, r PageReque
 	if r.User {
 		v.key = s.cfg.Source.Status(ctx).State.Users[r.By].Key
 	}
-	s.lastCodeAt.Store(new(s.now()))
 	return s.codes.put(s.now(), v.Name, v)
-}
-
-// MayHaveLogins reports whether this node issued a login code so recently that the code or its session may still be
-// valid.
-func (s *Server) MayHaveLogins() bool {
-	at := s.lastCodeAt.Load()
-	return at != nil && s.now().Sub(*at) < s.codes.lifetime+s.sessions.lifetime
 }
 
 // identifyVisitor identifies the client by its session cookie. It returns nil for an unauthenticated client.

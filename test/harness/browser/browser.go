@@ -140,6 +140,12 @@ func (b *Tab) AddInitScript(script string) {
 		page.AddScriptToEvaluateOnNewDocumentParams{Source: script}))
 }
 
+// DisableScripts turns JavaScript off for the pages that the tab loads from now on. Eval still works.
+func (b *Tab) DisableScripts() {
+	b.must(chromedp.Call(b.ctx, emulation.SetScriptExecutionDisabled,
+		emulation.SetScriptExecutionDisabledParams{Value: true}))
+}
+
 // Eval evaluates a JavaScript expression, awaits it if it is a promise, and returns the value as text.
 func (b *Tab) Eval(js string) string {
 	b.t.Helper()

@@ -36,6 +36,7 @@ type Cluster struct {
 	LeaderlessFor time.Duration   // the time since coord-1 lost the Raft leader; 0 if it has a leader
 	NoVote        bool            // coord-1 is not a Raft voter
 	Writable      fsm.NodeID      // a standby that was promoted manually
+	Postmaster    int             // the process ID of every server
 	Superseded    *fsm.Superseded // set if a new cluster has replaced this one
 	Password      string
 	CAs           string         // stands for the certificates of the trusted CAs
@@ -49,7 +50,7 @@ type Cluster struct {
 func New(t testing.TB, state string, access rest.Access) *Cluster {
 	c := &Cluster{
 		t: t, State: fsm.NewState(), Now: time.Date(2030, 3, 1, 1, 0, 0, 0, time.UTC), Password: Secret,
-		Calls: map[string]int{},
+		Calls: map[string]int{}, Postmaster: 100,
 	}
 	c.build()
 	States[state](c)
@@ -124,7 +125,7 @@ func (c *Cluster) status(id fsm.NodeID) view.Status {
 		},
 		Self: &view.Self{
 			Rule: r.Rule, Reason: string(r.State), Report: r, LeaseLeft: 19200 * time.Millisecond, Epoch: g.Epoch,
-			Writable: g.Lease.Holder == id,
+			Writable: g.Lease.Holder == id, Postmaster: c.Postmaster,
 			Postgres: view.Postgres{Reachable: true, InRecovery: g.Lease.Holder != id && c.Writable != id},
 		},
 	}

@@ -1,10 +1,15 @@
-// This script refreshes the page periodically, and shows a warning when a refresh fails. The page also works without
-// the script. The script never reads the browser's wall clock, which may differ from the node's.
+// This script refreshes the page periodically, and withdraws what the page says when it is out of date. The page also
+// works without the script. The script never reads the browser's wall clock, which may differ from the node's.
 'use strict';
 
 const $ = (id) => document.getElementById(id);
-const FETCH_LIMIT = 2000;
-const STALE_AFTER = 2750; // The check runs every 250 ms, so a stale page is marked within 3 s.
+// A page is late after 3 s without an answer (the check runs every 250 ms), and "unknown" replaces its summary. The
+// rest stays usable, because the answer may only be slow. After 10 s or a failed connection, it is lost and hidden.
+const LATE_AFTER = 2750;
+const LOST_AFTER = 10000;
+const UNKNOWN = '? The state of the cluster is unknown';
+
+const secondsSince = (time) => Math.round((performance.now() - time) / 1000);
 
 // morph updates the DOM node old to match next. It changes only the parts that differ, which preserves the focus,
 // the text selection and open <details> elements.
@@ -55,49 +60,67 @@ function drop(node) {
 function keepCurrent() {
   let answered = performance.now();
   let asked = answered;
+  let resumed = answered; // The page asks nothing while it is frozen or hidden, which is not the node's fault.
   let title = document.title;
   let asking = false;
-  let failure = '';
+  let unreachable = false;
+  let refusal = '';
   let frozen = false;
   let leaving = false; // A reload would cancel the navigation of a form, such as the logout.
+  let focused = null; // the element that had the focus when the page became late
 
   async function ask() {
     asking = true;
     asked = performance.now();
     try {
-      const answer = await fetch(location.href, { signal: AbortSignal.timeout(FETCH_LIMIT) });
+      const answer = await fetch(location.href, { signal: AbortSignal.timeout(LOST_AFTER) });
       const next = new DOMParser().parseFromString(await answer.text(), 'text/html');
+      unreachable = false;
       if (frozen) return;
       if (!next.getElementById('live')) {
-        failure = `has refused the page (HTTP ${answer.status})`;
+        refusal = `has refused the page (HTTP ${answer.status})`;
       } else if (!answer.ok || next.body.dataset.who !== document.body.dataset.who) {
         if (!leaving) location.reload(); // the session has ended, or the group is gone
       } else {
         for (const id of ['live', 'others']) morph($(id), next.getElementById(id));
-        [answered, title, failure] = [performance.now(), next.title, ''];
+        answered = performance.now();
+        title = next.title;
+        refusal = '';
       }
     } catch {
-      failure = 'has not answered';
+      unreachable = true;
     } finally {
       asking = false;
-      tell();
+      showAge();
     }
   }
 
-  function tell() {
+  function explainAge() {
+    const waiting = Math.max(answered, resumed);
+    if (frozen) return 'The status below is stale.';
+    if (document.hidden || !(unreachable || refusal || performance.now() - waiting > LATE_AFTER)) {
+      return `This page has not asked for ${secondsSince(answered)} s.`;
+    }
+    const failure = refusal && !unreachable ? refusal : 'has not answered';
+    return `${document.body.dataset.node} ${failure} for ${secondsSince(waiting)} s.`;
+  }
+
+  function showAge() {
     const age = performance.now() - answered;
-    const seconds = Math.round(age / 1000);
-    let text = '';
-    if (frozen) text = `Frozen for ${seconds} s.`;
-    else if (failure || age > STALE_AFTER) text = `? ${document.body.dataset.node} ${failure || 'has not answered'} for ${seconds} s.`;
-    $('stale-text').textContent = text;
-    $('stale').hidden = !text;
-    $('others').hidden = frozen;
-    document.body.classList.toggle('lost', !!text && !frozen);
-    document.body.classList.toggle('frozen', frozen);
-    document.title = text ? `? ${title}` : title;
+    const lost = !frozen && (unreachable || age > LOST_AFTER);
+    const late = lost || (!frozen && age > LATE_AFTER);
+    if (late) focused ??= document.activeElement;
+    $('stale').hidden = !late && !frozen;
+    $('stale-title').textContent = frozen ? `Frozen for ${secondsSince(answered)} s.` : UNKNOWN;
+    $('stale-text').textContent = explainAge();
+    for (const [name, isSet] of Object.entries({ late, lost, frozen })) document.body.classList.toggle(name, isSet);
+    if (!late) {
+      if (document.activeElement === document.body) focused?.focus({ preventScroll: true });
+      focused = null;
+    }
+    document.title = $('stale').hidden ? title : `? ${title}`;
     // A screen reader announces the headline when its meaning changes, not each time a second passes.
-    const spoken = text || $('headline')?.textContent || '';
+    const spoken = $($('stale').hidden ? 'headline' : 'stale-title')?.textContent ?? '';
     if (words(spoken) !== words($('spoken').textContent)) $('spoken').textContent = spoken;
   }
 
@@ -105,17 +128,22 @@ function keepCurrent() {
     const idle = frozen || document.hidden;
     if (!idle && !asking && performance.now() - asked >= $('live').dataset.every - 250) ask();
     // When a hidden tab becomes visible again, wait briefly for the first response before showing a warning.
-    if (!asking || failure || performance.now() - asked > 500) tell();
+    if (idle || !asking || performance.now() - resumed > 500) showAge();
+  }
+
+  function resume() {
+    resumed = performance.now();
+    look();
   }
 
   $('freeze').hidden = false;
   $('freeze').addEventListener('click', () => {
     frozen = !frozen;
     $('freeze').setAttribute('aria-pressed', frozen);
-    look();
+    resume();
   });
   document.addEventListener('submit', () => { leaving = true; });
-  document.addEventListener('visibilitychange', look);
+  document.addEventListener('visibilitychange', resume);
   setInterval(look, 250);
 }
 
@@ -128,11 +156,15 @@ function logIn() {
 }
 
 // Prevent a double submission. The server would refuse the second request, and that error would hide the first result.
-for (const form of document.querySelectorAll('#outcome form')) {
-  form.addEventListener('submit', () => { form.querySelector('button').disabled = true; });
-}
+let submitted = false;
+$('action')?.addEventListener('submit', (event) => {
+  if (event.submitter?.name === 'repeat') return;
+  if (submitted) event.preventDefault();
+  submitted = true;
+});
+addEventListener('pageshow', () => { submitted = false; });
 
-// A dry run is valid only for the options with which it ran.
+// A dry run is valid only for the options with which it ran. The server checks that too.
 $('options')?.addEventListener('input', () => {
   $('outcome').hidden = true;
   $('edited').hidden = false;
