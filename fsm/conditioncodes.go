@@ -500,6 +500,11 @@ var (
 	})
 )
 
+// RelinkFailed is reported by a standby that needs a clone after a major upgrade.
+var RelinkFailed = coded.Declare1(conditionCode("relink_failed", "action-fails"), func(cause arg[string]) string {
+	return "the standby needs a clone, because it could not reuse its files after the major upgrade: " + string(cause)
+})
+
 // StandbysAbsent is reported by a primary that must not commit alone, and whose synchronous standbys are all missing or
 // stand still.
 var StandbysAbsent = coded.Declare0(conditionCode("standbys_absent", "commits-wait"),

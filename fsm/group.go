@@ -30,8 +30,8 @@ type Group struct {
 	KeepUnhealthy    bool  `json:"keep_unhealthy,omitempty"`
 	Failsafe         bool  `json:"failsafe,omitempty"`
 	StayOnCrash      bool  `json:"stay_on_crash,omitempty"`
-	// AwaitsStandby means that strict=auto took effect while the primary committed alone. The next confirmed
-	// synchronous set with a standby clears it.
+	// AwaitsStandby means that strict=auto took effect while the primary committed alone, or that a major upgrade has
+	// left the group without a standby. The next confirmed synchronous set with a standby clears it.
 	AwaitsStandby bool `json:"awaits_standby,omitempty" since:"4"`
 	// StrictOff means strict=false. If neither this field nor Strict is set, strict has its default.
 	StrictOff bool `json:"strict_off,omitempty" since:"4"`

@@ -75,7 +75,8 @@ type NewCluster struct {
 	InitDB   []string `json:"initdb"` // InitDB has the options with which initdb matches the old cluster.
 }
 
-// FormerData describes a group's data before its last major upgrade. Standbys have that data until they are cloned.
+// FormerData describes a group's data before its last major upgrade. Standbys have that data until they are
+// relinked or cloned.
 type FormerData struct {
 	SystemID string         `json:"system_id"`
 	Shutdown *CleanShutdown `json:"shutdown"`
@@ -83,7 +84,12 @@ type FormerData struct {
 	Timeline Timeline       `json:"timeline"` // Timeline is the highest number that the group had used.
 	// AwaitsClone means that no standby has followed the upgraded primary yet.
 	AwaitsClone bool `json:"awaits_clone,omitempty"`
+	// MayRelink means that a standby first tries to reuse its own files, and is cloned only if that fails.
+	MayRelink bool `json:"may_relink,omitempty" since:"4"`
 }
+
+// relinkProtocol is the protocol version from which standbys are relinked after a major upgrade.
+const relinkProtocol = 4
 
 // IsRunning reports whether the upgrade has begun, and is neither final nor aborted.
 func (u MajorUpgrade) IsRunning() bool {
@@ -331,6 +337,8 @@ func makeUpgradeFinal(e transition) Result {
 			g.Former.Timeline = max(g.Former.Timeline, grant.Timeline)
 		}
 		g.Former.AwaitsClone = e.Cluster.ActiveProtocol >= 2
+		g.Former.MayRelink = e.Cluster.ActiveProtocol >= relinkProtocol
+		g.AwaitsStandby = g.Former.MayRelink && e.WouldAwaitStandby(g, part.Node)
 		g.SystemID = part.Target.SystemID
 		var kept []HostNeed // The conversion gives the collations other OIDs, but rebuilds no index.
 		for _, need := range g.Host.Needs {

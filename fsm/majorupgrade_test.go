@@ -108,6 +108,22 @@ func TestGroupsShareTheOutcomeOfAnUpgrade(t *testing.T) {
 	}
 }
 
+func TestUpgradedGroupOfThreeDoesNotCommitAlone(t *testing.T) {
+	for protocol, want := range map[int]int{3: 0, 4: 1} {
+		s := twoOldGroups()
+		s.Cluster.ActiveProtocol = protocol
+		s.Nodes["e"] = node("e", 0)
+		for id, n := range s.Nodes {
+			n.Report.Flushed.LSN = 900
+			s.Nodes[id] = n
+		}
+		s, _ = applyAll(t, s, upgradeFinal...)
+		require.Equal(t, want, s.MinStandbys(s.Groups[0], "a"), "protocol %d", protocol)
+		require.Equal(t, want == 1, s.Groups[0].Former.MayRelink, "protocol %d", protocol)
+		require.Zero(t, s.MinStandbys(s.Groups[1], "c"), "a pair")
+	}
+}
+
 func TestEveryGroupCollectsStatistics(t *testing.T) {
 	first := advanceUpgrade("u", UpgradeAnalyzing, 0)
 	failure := UpgradeFail{ID: "u", InAnalyze: true, Group: 1, Reason: Quote("out of memory")}

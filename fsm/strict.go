@@ -12,8 +12,8 @@ const StrictAutoProtocol = 4
 // its commits wait for. That is synchronous_node_count with strict=true, and 0 with strict=false.
 //
 // By default it is 1 if the primary has two standbys that could be synchronous, so that the loss of one standby stops
-// nothing. That minimum only keeps a synchronous set from becoming empty. A group that is new, restored or upgraded
-// therefore opens without a standby, and has the minimum from its first synchronous standby on.
+// nothing. That minimum only keeps a synchronous set from becoming empty. A group that is new or restored therefore
+// opens without a standby, and has the minimum from its first synchronous standby on.
 func (s *State) MinStandbys(g Group, primary NodeID) int {
 	switch {
 	case g.IsStrict():
@@ -31,9 +31,14 @@ func (s *State) MinStandbys(g Group, primary NodeID) int {
 // applyStrictAuto makes the default of strict take effect at once for a primary that commits alone, although it has two
 // standbys. Its commits then wait, as they would have under that default.
 func (s *State) applyStrictAuto(g Group) Group {
-	g.AwaitsStandby = !g.Strict && !g.StrictOff && g.Mode != Off && g.IsSyncEstablished() && g.Sync.Target().K == 0 &&
-		s.CountPossibleSyncStandbys(g.ID, g.Lease.Holder, "") >= 2
+	g.AwaitsStandby = g.IsSyncEstablished() && g.Sync.Target().K == 0 && s.WouldAwaitStandby(g, g.Lease.Holder)
 	return g
+}
+
+// WouldAwaitStandby reports whether the group has strict=auto, and enough standbys for that to keep the given primary
+// from committing alone.
+func (s *State) WouldAwaitStandby(g Group, primary NodeID) bool {
+	return !g.Strict && !g.StrictOff && g.Mode != Off && s.CountPossibleSyncStandbys(g.ID, primary, "") >= 2
 }
 
 // withoutStrictAuto returns the command with strict=false in place of strict=auto. Before StrictAutoProtocol, that is

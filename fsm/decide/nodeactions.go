@@ -57,6 +57,9 @@ type (
 	}
 	// InstallUpgrade replaces the data directory with the result of a major upgrade.
 	InstallUpgrade struct{}
+	// Relink builds a standby's data directory of the new major version from its old files, while the primary has the
+	// lease of Epoch.
+	Relink struct{ Epoch fsm.Epoch }
 	// StartPG starts PostgreSQL, always as a standby.
 	StartPG struct{}
 	// Adopt makes the sentinel supervise and fence a running server that the sentinel did not start, under the lease of
@@ -154,6 +157,7 @@ func (TrimWAL) action()                 {}
 func (InstallRestoredCopy) action()     {}
 func (RunUpgradePhase) action()         {}
 func (InstallUpgrade) action()          {}
+func (Relink) action()                  {}
 func (StartPG) action()                 {}
 func (Adopt) action()                   {}
 func (Configure) action()               {}

@@ -49,6 +49,8 @@ type View struct {
 	Shutdown Shutdown
 	// WALMismatchEpoch is the last epoch whose primary could not confirm that it has this standby's WAL.
 	WALMismatchEpoch fsm.Epoch
+	// FailedRelinkEpoch is the last epoch in which this standby could not reuse its files after a major upgrade.
+	FailedRelinkEpoch fsm.Epoch
 
 	Unreachable      []fsm.NodeID  // Unreachable lists the members whose keepalives do not reach the Raft leader.
 	RelayFailed      bool          // The standby that replicatefrom names has sent no WAL recently.

@@ -40,23 +40,9 @@ var (
 	}
 	formerDataRule = NodeRule{
 		ID: "R129", Name: "data directory is from before a major upgrade",
-		Why:  "one standby is cloned first, and the others keep their old data meanwhile",
-		When: func(f Facts) bool { return f.Local.SystemID != "" && f.Local.SystemID == f.Group.Former.SystemID },
-		Then: func(f Facts) (Action, fsm.Reason) {
-			isSilent := func(id fsm.NodeID) bool { return slices.Contains(f.Unreachable, id) }
-			switch first := findFirstClone(f.State, f.Group, isSilent); {
-			case f.Running:
-				return StopPG{}, fsm.ReasonFormerData.With()
-			case f.CanClone && first != "" && first != f.Self:
-				return nil, becausef("the data is from before the major upgrade; %s is cloned first",
-					f.State.Name(first))
-			case f.CanClone:
-				from := f.cloneSource()
-				return Clone{from, f.Epoch}, fsm.ReasonCloning.With(fsm.ReasonFormerData.With(), f.State.Name(from))
-			}
-			return nil, becausef("this node has no usable data (%s); waiting for a primary to clone from",
-				fsm.ReasonFormerData.With())
-		},
+		Why:   "one standby is relinked or cloned first, and the others keep their old data meanwhile",
+		When:  Facts.hasFormerData,
+		Then:  Facts.replaceFormerData,
 		Class: ClassFormerData,
 	}
 	awaitUpgradeRule = ClusterRule{
@@ -70,17 +56,75 @@ var (
 	}
 )
 
-// findFirstClone returns the standby for whose clone the other standbys and the first backup wait after a major
-// upgrade. It prefers a standby that can be synchronous and can take over. The result is empty once the group has a
-// standby again, and if all standbys are silent or failing.
-func findFirstClone(s *fsm.State, g fsm.Group, isSilent func(fsm.NodeID) bool) fsm.NodeID {
-	return chooseFirstClone(s, g, func(n fsm.Node) bool {
-		return isSilent(n.ID) || n.Report.Conditions.Has(fsm.ActionFailed, fsm.StartFails) ||
-			n.Report.RuleClass == ClassNeedsOperator || n.Report.RuleClass == ClassDamagedData
-	})
+func (f Facts) hasFormerData() bool {
+	return f.Local.SystemID != "" && f.Local.SystemID == f.Group.Former.SystemID
 }
 
-func chooseFirstClone(s *fsm.State, g fsm.Group, isSkipped func(fsm.Node) bool) (first fsm.NodeID) {
+// replaceFormerData returns the next step of a standby whose data is from before a final upgrade.
+func (f Facts) replaceFormerData() (Action, fsm.Reason) {
+	isSilent := func(id fsm.NodeID) bool { return slices.Contains(f.Unreachable, id) }
+	needsClone := func(n fsm.Node) bool {
+		if n.ID == f.Self { // This node's own report may be outdated.
+			return f.FailedRelinkEpoch == f.Epoch
+		}
+		return hasFailedRelink(n)
+	}
+	switch first := findFirstStandby(f.State, f.Group, isSilent, needsClone); {
+	case f.replaysBeforeRelink() && f.PG.ReplayObstacle != "":
+		return UnblockReplay{}, becausef("unblocking the replay of the old version's WAL: %s", f.PG.ReplayObstacle)
+	case f.replaysBeforeRelink():
+		return nil, becausef("replaying the old version's WAL, at %s of %s", f.PG.LSN, f.Group.Former.Shutdown.LSN)
+	case f.Running:
+		return StopPG{}, fsm.ReasonFormerData.With()
+	case !f.CanClone:
+		return nil, becausef("this node has no usable data (%s); waiting for a primary", fsm.ReasonFormerData.With())
+	case first != "" && first != f.Self:
+		return nil, becausef("the data is from before the major upgrade; %s is upgraded first", f.State.Name(first))
+	case f.mayRelink():
+		return Relink{f.Epoch}, becausef("%s: linking its files into a data directory of the new version",
+			fsm.ReasonFormerData.With())
+	}
+	from := f.cloneSource()
+	return Clone{from, f.Epoch}, fsm.ReasonCloning.With(fsm.ReasonFormerData.With(), f.State.Name(from))
+}
+
+// mayRelink reports whether this standby should try to reuse its files. Relinking consumes the old data, unlike a
+// clone. It is therefore not repeated on a second node if the first one does not start.
+func (f Facts) mayRelink() bool {
+	isFirstBroken := f.Group.Former.AwaitsClone && slices.ContainsFunc(f.State.Members(f.Group.ID),
+		func(n fsm.Node) bool {
+			isUpgradedStandby := n.ID != f.Self && n.ID != f.Group.LastHolder && MayHaveCommits(n.Report)
+			return isUpgradedStandby && n.Report.Conditions.Has(fsm.StartFails)
+		})
+	return f.Group.Former.MayRelink && f.Local.HasUsableData() && f.FailedRelinkEpoch != f.Epoch && !isFirstBroken
+}
+
+// replaysBeforeRelink reports whether the server of the old version may still reach the shutdown checkpoint, which
+// would spare this standby a clone.
+func (f Facts) replaysBeforeRelink() bool {
+	former := f.Group.Former
+	isReplaying := f.Running && f.PG.Reachable && f.PG.InRecovery && f.Conf.Upstream == "" && !f.PG.ReplayComplete
+	return former.MayRelink && former.Shutdown != nil && isReplaying && f.PG.LSN <= former.Shutdown.LSN &&
+		!f.PG.Delayed && !f.PG.LimitsTooLow
+}
+
+func hasFailedRelink(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.RelinkFailed) }
+
+// findFirstStandby returns the standby for which the other standbys and the first backup wait after a major upgrade.
+// It prefers a standby that needs no clone, and then one that can be synchronous and can take over. The result is
+// empty once the group has a standby again, and if all standbys are silent or failing.
+func findFirstStandby(
+	s *fsm.State, g fsm.Group, isSilent func(fsm.NodeID) bool, needsClone func(fsm.Node) bool,
+) fsm.NodeID {
+	isFailing := func(n fsm.Node) bool {
+		return isSilent(n.ID) || n.Report.Conditions.Has(fsm.ActionFailed, fsm.StartFails) ||
+			n.Report.RuleClass == ClassNeedsOperator || n.Report.RuleClass == ClassDamagedData
+	}
+	isSlow := func(n fsm.Node) bool { return isFailing(n) || needsClone(n) }
+	return cmp.Or(chooseFirstStandby(s, g, isSlow), chooseFirstStandby(s, g, isFailing))
+}
+
+func chooseFirstStandby(s *fsm.State, g fsm.Group, isSkipped func(fsm.Node) bool) (first fsm.NodeID) {
 	for _, n := range s.Members(g.ID) {
 		if !g.Former.AwaitsClone || n.ID == g.LastHolder || isSkipped(n) {
 			continue
@@ -96,7 +140,7 @@ func chooseFirstClone(s *fsm.State, g fsm.Group, isSkipped func(fsm.Node) bool) 
 // MayDeleteSupersededData reports whether a standby may make room for its clone after a major upgrade. Until the group
 // has a standby again, only one fixed member may, so that failing clones cannot delete every old copy.
 func MayDeleteSupersededData(s *fsm.State, g fsm.Group, self fsm.NodeID) bool {
-	first := chooseFirstClone(s, g, func(fsm.Node) bool { return false })
+	first := chooseFirstStandby(s, g, func(fsm.Node) bool { return false })
 	return s.Cluster.Upgrade.OneCopy && (first == "" || first == self)
 }
 

@@ -5,8 +5,75 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
+
+// TestOneStandbyIsRelinkedFirst lets the standbys b and c of the upgraded primary a decide.
+func TestOneStandbyIsRelinkedFirst(t *testing.T) {
+	relink, clone := Relink{ep(1)}, Clone{"a", ep(1)}
+	for name, tc := range map[string]struct {
+		failed, reported []fsm.NodeID // the nodes whose relinking has failed, and those whose report says so
+		edit             func(b *fsm.Node, g *fsm.Group)
+		wantB, wantC     Action
+	}{
+		"equal standbys":         {wantB: relink},
+		"b has not reported yet": {failed: []fsm.NodeID{"b"}},
+		"b has failed":           {failed: []fsm.NodeID{"b"}, reported: []fsm.NodeID{"b"}, wantC: relink},
+		"both have failed":       {failed: []fsm.NodeID{"b", "c"}, reported: []fsm.NodeID{"b", "c"}, wantB: clone},
+		"a standby has followed": {
+			failed: []fsm.NodeID{"b"}, edit: func(_ *fsm.Node, g *fsm.Group) { g.Former.AwaitsClone = false },
+			wantB: clone, wantC: relink,
+		},
+		"b does not start": {
+			edit: func(b *fsm.Node, _ *fsm.Group) { b.Report.Conditions.Add(fsm.StartFails.With()) }, wantC: clone,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			v := standby(group(upgraded), notRunning)
+			b, g := v.State.Nodes["b"], v.State.Groups[0]
+			g.Former.AwaitsClone, g.Former.MayRelink, g.LastHolder = true, true, "a"
+			if tc.edit != nil {
+				tc.edit(&b, &g)
+			}
+			v.State.Nodes["b"], v.State.Groups[0] = b, g
+			for _, id := range tc.reported {
+				n := v.State.Nodes[id]
+				n.Report.Conditions.Add(fsm.RelinkFailed.With("a file is missing"))
+				v.State.Nodes[id] = n
+			}
+			for self, want := range map[fsm.NodeID]Action{"b": tc.wantB, "c": tc.wantC} {
+				v.Self, v.FailedRelinkEpoch = self, fsm.Epoch{}
+				if slices.Contains(tc.failed, self) {
+					v.FailedRelinkEpoch = ep(1)
+				}
+				require.Equal(t, want, Node(v).Action, self)
+			}
+		})
+	}
+}
+
+func TestStandbyReplaysOldWALBeforeItStops(t *testing.T) {
+	for name, tc := range map[string]struct {
+		pg   Postgres
+		want Action
+	}{
+		"behind":            {Postgres{LSN: 400}, nil},
+		"before the record": {Postgres{LSN: 500}, nil},
+		"blocked":           {Postgres{LSN: 400, ReplayObstacle: "a query"}, UnblockReplay{}},
+		"replayed":          {Postgres{LSN: 600}, StopPG{}},
+		"not received":      {Postgres{LSN: 400, ReplayComplete: true}, StopPG{}},
+		"delayed":           {Postgres{LSN: 400, Delayed: true, ReplayObstacle: "the delay"}, StopPG{}},
+	} {
+		v := standby(group(upgraded), group(func(g *fsm.Group) {
+			g.Former.MayRelink, g.Former.Shutdown = true, &fsm.CleanShutdown{LSN: 500}
+		}))
+		v.PG, v.Conf = tc.pg, v.Conf.Detached()
+		v.PG.Reachable, v.PG.InRecovery = true, true
+		require.Equal(t, tc.want, Node(v).Action, name)
+	}
+}
 
 // TestOneStandbyIsClonedFirst lets the standbys b and c of the upgraded primary a decide, and the Raft leader too.
 func TestOneStandbyIsClonedFirst(t *testing.T) {

@@ -98,6 +98,8 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 
 	case decide.RunUpgradePhase:
 		return job{fsm.StateUpgrading, priorityRoutine, noTimeout, bind(a.runUpgradePhase, v, x)}
+	case decide.Relink:
+		return job{fsm.StateUpgrading, priorityRoutine, noTimeout, bind(a.relink, v, x)}
 	case decide.InstallUpgrade:
 		run := bind1(a.cfg.Converter.Install, t.Group.TimelineEpochs())
 		return job{fsm.StateUpgrading, priorityRoutine, noTimeout, run}

@@ -107,6 +107,9 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	if mismatch := a.rebuilder.mismatchEpoch.Load(); mismatch != nil {
 		v.WALMismatchEpoch = *mismatch
 	}
+	if failure := a.rebuilder.failedRelink.Load(); failure != nil {
+		v.FailedRelinkEpoch = failure.epoch
+	}
 	v.RunsExpiredTrial = a.trial.needsRestart(v, a.observed)
 	v.PG.Senders = a.senders.update(v, g, a.observed)
 	missing := a.MissingMembers()

@@ -46,6 +46,8 @@ type rebuilder struct {
 	comparedEpoch  fsm.Epoch                 // the epoch of the primary that compareWAL has asked last
 	comparingSince time.Time                 // when compareWAL first asked that primary
 	mismatchEpoch  atomic.Pointer[fsm.Epoch] // see decide.View.WALMismatchEpoch
+
+	failedRelink atomic.Pointer[relinkFailure]
 }
 
 func (r *rebuilder) initDB(ctx context.Context, t Topology) error {

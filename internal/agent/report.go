@@ -92,7 +92,7 @@ func clientTarget(v decide.View, g fsm.Group, r fsm.Report) health.ClientTarget 
 // those about the watchdog, promotion, certificates, hooks, failed starts, fencing and the data directory.
 func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	found := slices.Clone(a.observed.Conditions)
-	found.Add(v.Sentinel.Watchdog, a.releaser.promotionObstacle())
+	found.Add(v.Sentinel.Watchdog, a.releaser.promotionObstacle(), a.relinkCondition(v))
 	if a.observed.IsReceiverHung { // The primary keeps waiting for a standby that reports a slow disk.
 		found = slices.DeleteFunc(found, func(c fsm.Condition) bool { return c.Is(fsm.DiskSlow) })
 	} else if !found.Has(fsm.DiskSlow) {

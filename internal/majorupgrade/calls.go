@@ -17,6 +17,13 @@ var Check = rpc.Declare(rpc.Call[CheckRequest, CheckResult]{
 	Purpose: "check a node for a major upgrade of PostgreSQL", Allowed: rpc.AdminLevel,
 })
 
+// ReadDelta is the RPC by which a standby fetches what a conversion has added to the old files. Its request is an
+// offset in bytes, and its answer is empty at the end.
+var ReadDelta = rpc.Declare(rpc.Call[int64, []byte]{
+	Name: "upgrade_read_delta", Timeout: 10 * time.Second,
+	Purpose: "read the new catalogs after a major upgrade", Allowed: rpc.DatabaseNode,
+})
+
 // Unregister is the RPC that keeps the removal of older versions from deleting a node's data. Its request is the new
 // major version.
 var Unregister = rpc.Declare(rpc.Call[int, rpc.None]{
@@ -30,6 +37,8 @@ type CheckRequest struct {
 
 	Libraries map[string]string `json:"library_users,omitempty"`
 	Footprint datadir.Footprint `json:"footprint,omitzero"`
+
+	HasChecksums bool `json:"has_checksums,omitempty"` // See CheckResult.HasChecksums.
 }
 
 // CheckResult is the answer of Check.
@@ -38,4 +47,7 @@ type CheckResult struct {
 
 	Footprint  datadir.Footprint `json:"footprint,omitzero"`    // Footprint is the size of a primary's data.
 	DeletesOld bool              `json:"deletes_old,omitempty"` // The node has no room for a clone beside its old data.
+
+	HasChecksums bool   `json:"has_checksums,omitempty"` // HasChecksums is a primary's data_checksums.
+	CloneReason  string `json:"clone_reason,omitempty"`  // CloneReason says why a standby cannot be relinked.
 }

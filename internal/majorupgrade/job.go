@@ -43,9 +43,12 @@ func NewJob(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool, backups *backu
 	}}
 }
 
-// HandleCalls registers the handlers of Check and Unregister.
+// HandleCalls registers the handlers of Check, ReadDelta and Unregister.
 func (j *Job) HandleCalls() {
 	Check.Handle(j.Env.Router, j.check)
+	ReadDelta.Handle(j.Env.Router, func(_ context.Context, offset int64) ([]byte, error) {
+		return j.Converter.ReadDelta(offset)
+	})
 	Unregister.Handle(j.Env.Router, rpc.NoAnswer(func(_ context.Context, major int) error {
 		return j.Converter.Unregister(major)
 	}))
@@ -63,7 +66,8 @@ func (j *Job) check(ctx context.Context, req CheckRequest) (res CheckResult, _ e
 			res.Object(j.checkNoShardMoves(ctx, s))
 		}
 	}
-	// A standby is cloned after the upgrade, and the primary after an abort.
+	j.checkStandby(ctx, req, &res)
+	// A standby is cloned if it cannot be relinked, and the primary after an abort.
 	policy := datadir.KeepOld
 	if req.OneCopy {
 		policy = datadir.DeleteIfNoRoom
@@ -103,7 +107,7 @@ func (j *Job) Run(ctx context.Context) error {
 	if err := j.Env.CatchUp(ctx); err != nil {
 		return err
 	}
-	var cleanedUpID string
+	var cleanedUpID, removedDeltaID string
 	var unregisteredAt time.Time
 	return poll.Every(ctx, time.Second, func() {
 		s := j.Env.State()
@@ -123,6 +127,11 @@ func (j *Job) Run(ctx context.Context) error {
 			// Until the group has a primary again, the new directory may be its only usable copy.
 			cleanedUpID = u.ID
 			err = j.Converter.DiscardUnused(ctx, s.Groups[j.Env.Group()].SystemID)
+		case j.awaitsRelink(s):
+			err = j.createRestartpoint(ctx)
+		case u.ID != removedDeltaID && isDeltaObsolete(s, j.Env.Group()):
+			removedDeltaID = u.ID
+			err = j.Converter.RemoveDelta()
 		case time.Since(unregisteredAt) > time.Minute && major > 0 && s.Groups[j.Env.Group()].Former.SystemID != "":
 			// A host may have joined later, and configuration management may have restored Debian's file.
 			unregisteredAt = time.Now()
@@ -270,7 +279,12 @@ func (j *Job) verifyFormerData(ctx context.Context, former fsm.FormerData) error
 
 // Convert implements agent.Converter.
 func (j *Job) Convert(ctx context.Context, u fsm.MajorUpgrade) error {
-	return j.Converter.Convert(ctx, u.UpgradeOptions, u.Groups[j.Env.Group()].Target.SystemID)
+	g := j.Env.GroupState()
+	shutdown := g.Shutdown
+	if u.OfStandby {
+		shutdown = g.Former.Shutdown
+	}
+	return j.Converter.Convert(ctx, u.UpgradeOptions, u.Groups[g.ID].Target.SystemID, shutdown)
 }
 
 // Install implements agent.Converter.

@@ -79,7 +79,7 @@ func (f *problemFinder) explainUpgradeOutage(p *Problem, g fsm.Group) {
 		return
 	}
 	last := s.Name(g.LastHolder)
-	p.Reaction = "waits for " + last + ", because not all standbys have been cloned since the upgrade"
+	p.Reaction = "waits for " + last + ", because not all standbys have been upgraded"
 	copies := s.ListUpgradedCopies(g)
 	p.Step.Advice = "start " + last + "; only if its data is lost permanently"
 	if len(copies) > 1 {

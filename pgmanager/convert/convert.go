@@ -1,6 +1,6 @@
 // Package convert moves one server's data to a newer major version of PostgreSQL with pg_upgrade --link, and checks in
 // advance whether that would work. Citus saves and restores its metadata in single-user mode, so that no client can
-// see or change the metadata in between.
+// see or change the metadata in between. A standby then links its own old files into a copy of the new catalogs.
 package convert
 
 import (
@@ -114,8 +114,11 @@ func (c *Converter) VerifyShutdown(ctx context.Context, o fsm.UpgradeOptions) er
 
 // Convert moves the stopped server's data into the directory that Prepare has created with the given system
 // identifier. Whatever the result, the old directory must never start again, and the local state says so. A
-// repeated call succeeds only if the first one was completed.
-func (c *Converter) Convert(ctx context.Context, o fsm.UpgradeOptions, systemID string) error {
+// repeated call succeeds only if the first one was completed. Convert also saves the delta for the standbys that have
+// replayed the given shutdown checkpoint.
+func (c *Converter) Convert(
+	ctx context.Context, o fsm.UpgradeOptions, systemID string, shutdown *fsm.CleanShutdown,
+) error {
 	c.targetMu.Lock()
 	defer c.targetMu.Unlock()
 	w, err := c.openWorkspace(o.To, targetSuffix)
@@ -136,14 +139,18 @@ func (c *Converter) Convert(ctx context.Context, o fsm.UpgradeOptions, systemID 
 	if err := c.retireOldDirectory(systemID); err != nil {
 		return err
 	}
-	if err := w.convert(ctx, o); err != nil {
-		return c.keepReports(ctx, w, err)
-	}
-	if err := w.createSlots(ctx, kept); err != nil {
+	err = c.convertWithDelta(ctx, w, shutdown, func() error {
+		if err := w.convert(ctx, o); err != nil {
+			return c.keepReports(ctx, w, err)
+		}
+		if err := w.createSlots(ctx, kept); err != nil {
+			return err
+		}
+		// A standby needs pg_control to have a sufficient wal_level, which pg_upgrade has reset.
+		_, err := w.querySingleUser(ctx, w.next, host.MaintenanceDB, "", "SELECT ''")
 		return err
-	}
-	// A standby needs pg_control to have a sufficient wal_level, which pg_upgrade has reset.
-	if _, err := w.querySingleUser(ctx, w.next, host.MaintenanceDB, "", "SELECT ''"); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	if err := copyUserFiles(w.old, w.next); err != nil {
@@ -154,20 +161,24 @@ func (c *Converter) Convert(ctx context.Context, o fsm.UpgradeOptions, systemID 
 
 // retireOldDirectory keeps the agent from ever starting the old directory, and lets pg_upgrade start it as a primary.
 func (c *Converter) retireOldDirectory(systemID string) error {
+	if err := c.recordConversion(systemID); err != nil {
+		return err
+	}
+	return c.Host.RemoveFile(c.Host.DataPath("standby.signal"))
+}
+
+// recordConversion durably records that the directory with the given system identifier takes over the old one's files.
+func (c *Converter) recordConversion(systemID string) error {
 	if err := c.Host.Postmaster.RequireStopped(); err != nil {
 		return err
 	}
-	err := c.State.Update(func(l *host.LocalState) error {
+	return c.State.Update(func(l *host.LocalState) error {
 		if l.IsBroken() {
 			return errors.New("the conversion was interrupted")
 		}
 		l.Unfinished = &host.Unfinished{Kind: "upgrade", Since: time.Now().UTC(), ConvertingTo: systemID}
 		return nil
 	})
-	if err != nil {
-		return err
-	}
-	return c.Host.RemoveFile(c.Host.DataPath("standby.signal"))
 }
 
 // keepReports kills the servers that a failed pg_upgrade has left, and moves its reports out of the new directory,
@@ -262,6 +273,9 @@ func (c *Converter) Install(lineage map[fsm.Timeline]fsm.Epoch) error {
 	if err != nil {
 		return err
 	}
+	if err := c.disableOldDirectory(p.Path); err != nil {
+		return err
+	}
 	if err := c.removeTablespaces(p.Path); err != nil {
 		return err
 	}
@@ -274,7 +288,7 @@ func (c *Converter) Install(lineage map[fsm.Timeline]fsm.Epoch) error {
 
 // removeTablespaces removes a data directory's links to tablespaces, and its version's subdirectory in each of them.
 func (c *Converter) removeTablespaces(dir string) error {
-	prefix := fmt.Sprintf("PG_%d_", c.Host.ReadMajorVersion(dir))
+	prefix := tablespacePrefix(c.Host.ReadMajorVersion(dir))
 	links, err := c.Data.ListExternalDirs(dir)
 	for _, link := range links {
 		if filepath.Base(link.Link) == host.WALDirName {

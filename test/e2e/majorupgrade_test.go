@@ -296,7 +296,7 @@ func TestMajorUpgradeObjections(t *testing.T) {
 	l.must(os.Remove(marker)) // The refusal was necessary.
 	t.Log(r.Out)
 	require.Zero(t, r.Code, r.Err)
-	require.Contains(t, r.Out, "strict=true", r.Err)
+	require.Contains(t, r.Out, "reuses its own files", r.Err)
 	require.Contains(t, r.Out, "cannot connect for about", r.Err)
 	require.Equal(t, epoch, l.GroupState(0).Epoch, r.Err)
 	l.upgrade("--drop-slots", "--trust-owners")
@@ -373,10 +373,9 @@ func TestUpgradedPrimaryIsLost(t *testing.T) {
 			l := startOldGroup(t)
 			p := l.WaitPrimary(0)
 			next := others(l.Nodes, p)[0]
+			l.preventRelinking(others(l.Nodes, p)...)
 			mustRun(t, p, "config", "set", "--yes", "replica_max_rate=32kB")
-			if isStrict {
-				mustRun(t, p, "config", "set", "--yes", "strict=true")
-			}
+			mustRun(t, p, "config", "set", "--yes", fmt.Sprint("strict=", isStrict))
 			w := l.Write(0)
 			w.WaitAck()
 			if !isStrict {
@@ -434,6 +433,7 @@ func TestMajorUpgradeReportsFailingClone(t *testing.T) {
 	l.WaitHealthy()
 	p := l.WaitPrimary(0)
 	late := others(l.Nodes, p)[0]
+	l.preventRelinking(late)
 	mustRun(t, p, "config", "set", "--yes", "strict=true")
 	open := l.beginUntilGate()
 	late.PowerOff()
@@ -618,6 +618,7 @@ func TestMajorUpgradeOnFullDisks(t *testing.T) {
 	mustRun(t, p, "upgrade", "postgres", "--abort", "--yes")
 	open()
 	l.wantVersion(l.old)
+	l.preventRelinking(others(l.Nodes, l.WaitPrimary(0))...)
 	if plan := l.upgrade("--one-copy"); !strings.Contains(plan, "deletes its old data") {
 		t.Errorf("--yes has hidden the warning:\n%s", plan)
 	}
@@ -636,13 +637,16 @@ func TestRedundancyReturnsFirst(t *testing.T) {
 	p := l.WaitPrimary(0)
 	runCommand(l.Cluster, p, "config", "set", "--yes", "backup=pgbackrest", "restore_test_every=off")
 	waitBackups(l.Cluster, 1)
+	l.preventRelinking(others(l.Nodes, p)...)
 	runCommand(l.Cluster, p, "config", "set", "--yes", "replica_max_rate=32kB")
+	runCommand(l.Cluster, p, "config", "set", "--yes", "strict=false")
 	l.begin()
 	l.waitUpgrade("has statistics", func(u fsm.MajorUpgrade) bool { return u.Phase == fsm.UpgradeFinished })
 	const clones = "SELECT count(*) FROM pg_stat_progress_basebackup"
 	waitQueryResult(l.Cluster, p, "postgres", clones, 1)
 	first, second := others(l.Nodes, p)[0], others(l.Nodes, p)[1]
-	waitOutput(l.Cluster, first.Name+" is cloned first", func() cluster.Result { return p.CLI("status", second.Name) })
+	showSecond := func() cluster.Result { return p.CLI("status", second.Name) }
+	waitOutput(l.Cluster, first.Name+" is upgraded first", showSecond)
 	if b := l.GroupState(0).Backups; b.Run != nil || b.Last != nil {
 		t.Errorf("a backup has begun: %+v", b)
 	}

@@ -30,7 +30,7 @@ func (w *World) trackProtection(s *fsm.State) {
 	for id, g := range s.Groups {
 		isNew := func(n fsm.Node) bool { return n.Report.Flushed.LSN == 0 }
 		switch record := w.group(id); {
-		case !w.hasDefaultMinimum(g, w.byID(g.LastHolder)), g.Maintenance != nil, s.Cluster.Upgrade.IsRunning(),
+		case !w.hasDefaultMinimum(g, w.byID(g.LastHolder)), g.Maintenance != nil,
 			slices.ContainsFunc(s.Members(id), isNew):
 			record.isProtected = false
 		case g.IsSyncEstablished() && !g.Sync.IsJoint() && g.Sync.Target().K > 0:

@@ -54,6 +54,27 @@ func (h executor) Convert(ctx context.Context, u fsm.MajorUpgrade) error {
 	return nil
 }
 
+// Relink builds the directory of the new version, if the standby has all WAL of the old one.
+func (h executor) Relink(ctx context.Context, s *fsm.State) error {
+	if err := h.enter(ctx, 50, 500); err != nil {
+		return err
+	}
+	defer h.leave()
+	g, old := s.Groups[h.s.m.group], h.s.dir
+	if h.s.proc != nil {
+		h.s.w.violate("%s: the data of a running server is relinked", h.s.m.name)
+	}
+	if !g.Former.Shutdown.IsContainedIn(old.tl, h.s.lineage[old.tl], lsn(len(old.wal))) {
+		return errors.New("the standby has not replayed the shutdown checkpoint")
+	}
+	h.s.unfinished, h.s.convertingTo = "unfinished upgrade", g.SystemID
+	h.s.converted = &dataDir{systemID: g.SystemID, tl: 1, maxTimeline: 1}
+	for _, r := range old.wal {
+		h.s.converted.wal = append(h.s.converted.wal, record{id: r.id, tl: 1, value: r.value})
+	}
+	return nil
+}
+
 // Install replaces the data directory with the result of Convert.
 func (h executor) Install(ctx context.Context, lineage map[fsm.Timeline]fsm.Epoch) error {
 	if err := h.enter(ctx, 0, 300); err != nil {

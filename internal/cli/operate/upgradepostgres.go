@@ -12,7 +12,6 @@ import (
 	"matriarch/internal/majorupgrade/upgradeops"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/message"
-	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
 )
@@ -20,8 +19,8 @@ import (
 func upgradePostgresCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "postgres", Usage: "upgrade the cluster to a newer major version of PostgreSQL",
-		Description: "Stops all primaries, converts their data with pg_upgrade --link, and clones the standbys. If a " +
-			"conversion fails, the cluster returns to the old version. Install both versions on every host first. " +
+		Description: "Stops all primaries, converts their data with pg_upgrade --link, and relinks the standbys. If " +
+			"a conversion fails, the cluster returns to the old version. Install both versions on every host first. " +
 			"The upgrade continues if you interrupt the command.\nExample:\n" +
 			"   matriarch upgrade postgres --to 17 --dry-run\n   matriarch upgrade postgres --to 17",
 		Flags: []cli.Flag{
@@ -84,22 +83,14 @@ func planUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.U
 		outage = max(outage, p.Outage)
 	}
 	lines := []string{fmt.Sprintf("PostgreSQL %d will be upgraded to %d. All sessions end, and clients cannot connect "+
-		"for about %s; the rehearsal had no large objects, which add to that. One standby is then cloned first, at an "+
-		"assumed %s/s. Meanwhile the proxy's standby port leads to the writable primary, unless that is strict.",
-		s.MajorVersion(0), begin.To, fsm.FormatDuration(outage), progress.Size(upgradeops.AssumedRate))}
+		"for about %s; the rehearsal had no large objects, which add to that.",
+		s.MajorVersion(0), begin.To, fsm.FormatDuration(outage))}
 	if warning := pgformat.DescribeUntested(begin.To); warning != "" {
 		lines = append(lines, "Warning: "+warning+".")
 	}
 	for _, p := range plans {
 		label := s.Label(p.Group.ID)
-		duration, size := fsm.FormatDuration(p.CloneTime), progress.Size(p.Size)
-		effect := fmt.Sprintf("Writes%s have no second copy for about %s, until %s are cloned. To extend the outage "+
-			"by that time instead: matriarch config set%s strict=true", label.In(), duration, size, label.Flag())
-		if p.Group.IsStrict() {
-			effect = fmt.Sprintf("Strict mode extends the outage%s by about %s, until %s are cloned.", label.Of(),
-				duration, size)
-		}
-		lines = append(lines, effect)
+		lines = append(lines, p.DescribeStandbys(label))
 		for _, warning := range p.Warnings {
 			lines = append(lines, "Warning: "+warning+".")
 		}

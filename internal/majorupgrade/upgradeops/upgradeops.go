@@ -38,6 +38,9 @@ type GroupPlan struct {
 	LogicalSlots []string
 	Warnings     []string
 
+	AwaitsStandby bool // The first commit waits for a standby.
+	NeedsClone    bool // Too few standbys are expected to reuse their files.
+
 	objections []error
 }
 
@@ -78,8 +81,8 @@ func (p *GroupPlan) check(ctx context.Context, r *ops.Runner, s *fsm.State, prim
 		case res.DeletesOld && n.ID == primary.ID:
 			res.Warnings = append(res.Warnings, "after an abort, the node deletes its unusable data to make room")
 		case res.DeletesOld:
-			res.Warnings = append(res.Warnings, "the node deletes its old data to make room for the clone, and "+
-				"then cannot replace a lost primary until the clone is complete")
+			res.Warnings = append(res.Warnings, "if it needs a clone, the node deletes its old data to make room, "+
+				"and then cannot replace a lost primary until the clone is complete")
 		}
 		for _, text := range res.Warnings {
 			p.Warnings = append(p.Warnings, n.Name+": "+text)
@@ -91,12 +94,20 @@ func (p *GroupPlan) check(ctx context.Context, r *ops.Runner, s *fsm.State, prim
 	p.LogicalSlots = data.LogicalSlots
 	p.Outage = (data.ConversionTime + restartTime).Round(time.Second)
 	req.Libraries, req.Footprint = data.Libraries, data.Footprint
+	req.HasChecksums = data.HasChecksums
 	reads := int64(1)
+	cloneReasons := map[fsm.NodeID]string{}
 	for _, n := range s.Members(primary.Group) {
-		if n.ID != primary.ID && ask(n, req).DeletesOld {
+		if n.ID == primary.ID {
+			continue
+		}
+		res := ask(n, req)
+		cloneReasons[n.ID] = res.CloneReason
+		if res.DeletesOld {
 			reads = 2 // Such a node first verifies that the primary can be cloned.
 		}
 	}
+	p.planStandbys(s, primary.ID, cloneReasons)
 	p.Size = data.Footprint.Size
 	for _, tablespace := range data.Footprint.Tablespaces {
 		p.Size += tablespace.Size
@@ -277,13 +288,13 @@ func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
 			switch _, isSilent := st.Silence(n.ID); {
 			case n.ID == primary.ID || isSilent && u.OfStandby:
 			case isSilent:
-				errs = append(errs, fmt.Errorf("node %s is down, and is cloned when it returns", n.Name))
+				errs = append(errs, fmt.Errorf("node %s is down, and is upgraded when it returns", n.Name))
 			case n.Report.RuleClass == decide.ClassNeedsOperator:
 				errs = append(errs, message.Errorf("node %s waits for you:\nHINT: see 'matriarch status'", n.Name))
 			case n.Report.RuleClass == decide.ClassFormerData && !n.Report.Conditions.Has(fsm.ActionFailed):
-				add(n, "waiting to be cloned")
+				add(n, "waiting to be upgraded")
 			case !n.Report.IsFollowing() || n.Report.PGVersion/10000 != u.To:
-				add(n, cmp.Or(describeFailure(n), "cloning"))
+				add(n, cmp.Or(describeFailure(n), "becoming a standby"))
 			case awaitsSyncStandby(s, g, n):
 				add(n, "becoming synchronous")
 			}
