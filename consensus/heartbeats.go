@@ -82,7 +82,7 @@ func untilRoundedDown(latest time.Time, step time.Duration) time.Duration {
 // Ongaro's dissertation, and it needs no disk. The error wraps errNotLeading.
 func (t *term) confirmLeadership(ctx context.Context) error {
 	for since := time.Now(); ; {
-		accepted := t.n.net.voterAccepted.wait()
+		accepted := t.n.net.voterAccepted.Next()
 		hasMajority := t.findLastConfirmation().After(since)
 		if !t.n.leadsIn(t.number) || t.n.isLogStalled() { // The leader counts itself, so this check comes second.
 			return errNotLeading

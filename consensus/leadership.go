@@ -129,7 +129,7 @@ func (n *Node) observeLeader(o *raft.Observation) bool {
 			n.formerLeader.Store(&id)
 			n.hasKnownLeader.Store(true)
 		}
-		n.elected.fire()
+		n.elected.Notify()
 	} else if ok {
 		n.leaderLostAt.Store(new(time.Now()))
 	}

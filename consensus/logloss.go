@@ -119,7 +119,7 @@ func (n *Node) refillLog(ctx context.Context) error {
 	}
 	n.watermark.index = 0
 	n.logCheck.loss.Store(LogLoss(""))
-	n.refilled.fire()
+	n.refilled.Notify()
 	n.cfg.Log.Info("the Raft log is complete", "index", s.Index)
 	return nil
 }

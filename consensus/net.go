@@ -43,8 +43,8 @@ type network struct {
 	isAddingVoter bool                                       // voters must stay nil until the change has ended
 	sendLocks     sync.Map                                   // by raft.ServerID: a channel used as a mutex
 	transferTerms sync.Map                                   // by raft.ServerID: the term of the last transfer to it
-	voterAccepted signal                                     // fires when a voter has accepted a message
-	wakeAll       signal                                     // ends the delay of all messages to non-voters
+	voterAccepted poll.Broadcast                             // fires when a voter has accepted a message
+	wakeAll       poll.Broadcast                             // ends the delay of all messages to non-voters
 
 	admitted chan raft.RPC // incoming messages after filterMessages; nil if nothing is filtered
 }
@@ -56,7 +56,7 @@ func (t *network) setAddingVoter(isAdding bool) {
 	defer t.votersMu.Unlock()
 	t.isAddingVoter = isAdding
 	t.voters.Store(nil)
-	t.wakeAll.fire()
+	t.wakeAll.Notify()
 }
 
 // Consumer implements raft.Transport.
@@ -113,7 +113,7 @@ func (t *network) AppendEntries(
 	if resp.Success {
 		t.messages.recordAccepted(id, req.Term, sentAt)
 		if t.hasVote(id) {
-			t.voterAccepted.fire()
+			t.voterAccepted.Notify()
 		}
 	}
 	return nil

@@ -16,6 +16,7 @@ import (
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/util/poll"
 	"matriarch/transport"
 )
 
@@ -103,12 +104,12 @@ type Node struct {
 	atOpen    replayedLog // the result of replaying the whole local log in Open
 	logCheck  logCheck
 	watermark *watermark
-	refilled  signal // fires when an incomplete log has become complete
+	refilled  poll.Broadcast // fires when an incomplete log has become complete
 
 	cancel       context.CancelFunc // ends Run
 	failure      atomic.Pointer[error]
-	applied      signal
-	elected      signal                     // fires when a leader becomes known
+	applied      poll.Broadcast
+	elected      poll.Broadcast             // fires when a leader becomes known
 	formerLeader atomic.Pointer[fsm.NodeID] // the leader that this node followed last
 	lastTransfer time.Time                  // when this node last transferred leadership; owned by manageMembership
 	transferMu   sync.RWMutex               // write-locked by automatic transfers, read-locked by Leadership.Pin
@@ -348,7 +349,7 @@ func (n *Node) publish(prev, next *fsm.State) {
 		n.cfg.OnChange(prev, next)
 		end()
 	}
-	n.applied.fire()
+	n.applied.Notify()
 }
 
 // fatal stops the node and makes Run return err. Only the first call has an effect.
@@ -358,29 +359,4 @@ func (n *Node) fatal(err error) {
 	}
 	n.cfg.Log.Error("this node must stop because of a fatal Raft error", "error", err)
 	n.cancel()
-}
-
-// signal wakes any number of waiting goroutines. The method wait returns a channel, and the next call of fire closes
-// that channel.
-type signal struct {
-	mu sync.Mutex
-	ch chan struct{}
-}
-
-func (s *signal) wait() <-chan struct{} {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.ch == nil {
-		s.ch = make(chan struct{})
-	}
-	return s.ch
-}
-
-func (s *signal) fire() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.ch != nil {
-		close(s.ch)
-		s.ch = nil
-	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/poll"
 )
 
 // groupOfCommand returns the group that an encoded command affects, or 0 if the command names no group. The result 0
@@ -36,7 +37,7 @@ func (t *network) announce(s *fsm.State, groups []fsm.GroupID) {
 		}
 		c.mu.Unlock()
 		if toAll {
-			t.wakeAll.fire()
+			t.wakeAll.Notify()
 			return
 		}
 		for _, n := range s.Members(g) {
@@ -50,7 +51,7 @@ func (t *network) announce(s *fsm.State, groups []fsm.GroupID) {
 // only a new commit index, because delaying it would also delay the entries that follow.
 func (t *network) throttle(id raft.ServerID, req *raft.AppendEntriesRequest) bool {
 	for {
-		wakeAll := t.wakeAll.wait()
+		wakeAll := t.wakeAll.Next()
 		delay, expedited := t.contacts.allowedDelay(id, req, t.idleInterval)
 		if delay <= 0 || t.hasVote(id) || t.ctx.Err() != nil {
 			return false
@@ -87,12 +88,12 @@ type contacts struct {
 }
 
 type contact struct {
-	answeredAt   time.Time // when the peer last answered
-	match        uint64    // the peer's log matches the leader's up to this index
-	replicatedAt time.Time // when the peer last accepted a message other than a heartbeat
-	commit       uint64    // the commit index that the peer knows
-	awaited      uint64    // the index that the peer should get without delay
-	wake         signal    // fires when an entry is expedited to the peer
+	answeredAt   time.Time      // when the peer last answered
+	match        uint64         // the peer's log matches the leader's up to this index
+	replicatedAt time.Time      // when the peer last accepted a message other than a heartbeat
+	commit       uint64         // the commit index that the peer knows
+	awaited      uint64         // the index that the peer should get without delay
+	wake         poll.Broadcast // fires when an entry is expedited to the peer
 }
 
 func newContacts() *contacts { return &contacts{peers: map[fsm.NodeID]*contact{}} }
@@ -131,7 +132,7 @@ func (t *network) expedite(index uint64, to fsm.NodeID) {
 	defer c.mu.Unlock()
 	if p := c.peers[to]; p != nil {
 		p.awaited = max(p.awaited, index)
-		p.wake.fire()
+		p.wake.Notify()
 	}
 }
 
@@ -163,7 +164,7 @@ func (c *contacts) allowedDelay(
 		// This message was built before its delay, so newer entries may be missing from it.
 		p.awaited = max(p.awaited, c.lastChange)
 	}
-	return delay, p.wake.wait()
+	return delay, p.wake.Next()
 }
 
 // lastAnswer returns when a peer last answered in the given Raft term, and the index up to which its log matches the

@@ -100,7 +100,7 @@ func (n *Node) retry(ctx context.Context, attempt func(context.Context) error) e
 // known, or after the timeout. The caller must call cancel.
 func (n *Node) untilElection(ctx context.Context, timeout time.Duration) (_ context.Context, cancel func()) {
 	ctx, cancel = context.WithTimeout(ctx, timeout)
-	elected := n.elected.wait()
+	elected := n.elected.Next()
 	go func() {
 		select {
 		case <-elected:
@@ -210,7 +210,7 @@ func (n *Node) Read(ctx context.Context) (*fsm.State, error) {
 // Wait waits until this node has applied the log entry at index, and returns the state. It fails when ctx ends.
 func (n *Node) Wait(ctx context.Context, index uint64) (*fsm.State, error) {
 	for {
-		changed := n.applied.wait()
+		changed := n.applied.Next()
 		if s := n.State(); s.Index >= index {
 			return s, nil
 		}

@@ -34,7 +34,7 @@ const (
 func (n *Node) maintainElectionTimeouts(ctx context.Context, rf *raft.Raft) {
 	for {
 		// A new leader must not throttle a voter that was added since the last pass, or it would lose its leadership.
-		refilled, elected := n.refilled.wait(), n.elected.wait()
+		refilled, elected := n.refilled.Next(), n.elected.Next()
 		if n.leader() != "" {
 			n.lastLeaderTerm.Store(rf.CurrentTerm())
 		}
@@ -47,7 +47,7 @@ func (n *Node) maintainElectionTimeouts(ctx context.Context, rf *raft.Raft) {
 				}
 			}
 			if was := n.net.voters.Swap(&votes); was == nil || !maps.Equal(*was, votes) {
-				n.net.wakeAll.fire()
+				n.net.wakeAll.Notify()
 			}
 			n.setElectionTimeouts(rf, n.net.hasVote(raft.ServerID(n.cfg.ID)))
 		}

@@ -64,7 +64,7 @@ func (n *Node) advanceWatermark(ctx context.Context) error {
 	}
 	defer file.Close()
 	for {
-		applied := n.applied.wait()
+		applied := n.applied.Next()
 		if index := n.State().Index; index > w.index {
 			data := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, w.incarnation), index)
 			if _, err := file.WriteAt(data, 0); err != nil {

@@ -297,6 +297,7 @@ func (a *Agent) StateChanged(prev, next *fsm.State) {
 		a.wakeLoop.Notify()
 		a.renewer.stateChanged.Notify()
 		a.reads.wake.Notify()
+		a.changes.Notify()
 	}
 }
 

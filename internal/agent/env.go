@@ -30,6 +30,8 @@ type env struct {
 	// isReportAwaited is set while the next observation must be reported at once.
 	isReportAwaited atomic.Bool
 
+	// changes is notified after a change of the replicated state, and when this node has given a pledge.
+	changes       poll.Broadcast
 	wakeLoop      poll.Signal
 	reportChanged poll.Signal // asks for an early keepalive
 }

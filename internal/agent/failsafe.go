@@ -62,17 +62,17 @@ func (k *failsafeKeeper) status() Failsafe {
 // run keeps trying to extend the lease while the Raft leader does not answer keepalives, until ctx ends. It also
 // deletes this node's own stored promise not to become primary, once that promise has expired.
 func (k *failsafeKeeper) run(ctx context.Context) {
-	for {
-		k.pledge.syncWithStore(k.clock, k.store)
+	_ = k.changes.Run(ctx, func() time.Duration {
+		hasNoPledge := k.pledge.syncWithStore(k.clock, k.store)
 		k.extendLease(ctx)
-		interval := idleInterval
-		if f := k.status(); f.On || f.Active {
-			interval = k.control.keepaliveInterval() / 2
+		switch f := k.status(); {
+		case f.On || f.Active:
+			return poll.UntilMultiple(k.control.keepaliveInterval() / 2)
+		case hasNoPledge:
+			return poll.UntilNotified
 		}
-		if !poll.Tick(ctx, interval) {
-			return
-		}
-	}
+		return poll.UntilMultiple(idleInterval)
+	})
 }
 
 // extendLease extends the lease without a Raft leader. It does so only if the failsafe rules apply and every other

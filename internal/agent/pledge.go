@@ -18,6 +18,7 @@ func (a *Agent) Pledge(ctx context.Context, r decide.PledgeRequest) error {
 	if err := a.checkMayPledge(ctx, r); err != nil {
 		return err
 	}
+	defer a.changes.Notify()
 	if err := a.pledge.give(received, r.Length, a.store); err != nil {
 		return err
 	}
@@ -70,14 +71,14 @@ type pledgeStore interface {
 
 // syncWithStore loads this node's promise not to become primary, if an earlier agent process stored one. The elapsed
 // time is unknown, so the promise runs for its full length from now. syncWithStore also deletes a stored promise that
-// has expired.
-func (g *pledgeGuard) syncWithStore(clock lease.Clock, store pledgeStore) {
+// has expired. It returns true if the store is known to contain no promise.
+func (g *pledgeGuard) syncWithStore(clock lease.Clock, store pledgeStore) (isEmpty bool) {
 	g.storeLock <- struct{}{}
 	defer func() { <-g.storeLock }()
 	if !g.isLoaded { // This read needs no mu, because the only writer also holds storeLock.
 		local, err := store.Local()
 		if err != nil {
-			return // The node counts as pledged until the store can be read. The main loop logs the error.
+			return false // The node counts as pledged until the store can be read. The main loop logs the error.
 		}
 		g.stored = local.Pledge
 		g.load(clock(), local.Pledge)
@@ -85,6 +86,7 @@ func (g *pledgeGuard) syncWithStore(clock lease.Clock, store pledgeStore) {
 	if g.stored > 0 && g.timeLeft(clock()) <= 0 && store.SetPledge(0) == nil {
 		g.stored = 0
 	}
+	return g.stored == 0
 }
 
 func (g *pledgeGuard) load(now lease.Stamp, length time.Duration) {

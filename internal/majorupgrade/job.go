@@ -109,7 +109,7 @@ func (j *Job) Run(ctx context.Context) error {
 	}
 	var cleanedUpID, removedDeltaID string
 	var unregisteredAt time.Time
-	return poll.Every(ctx, time.Second, func() {
+	return j.Env.Changes.Run(ctx, func() time.Duration {
 		s := j.Env.State()
 		u := s.Cluster.Upgrade
 		var err error
@@ -132,14 +132,20 @@ func (j *Job) Run(ctx context.Context) error {
 		case u.ID != removedDeltaID && isDeltaObsolete(s, j.Env.Group()):
 			removedDeltaID = u.ID
 			err = j.Converter.RemoveDelta()
-		case time.Since(unregisteredAt) > time.Minute && major > 0 && s.Groups[j.Env.Group()].Former.SystemID != "":
+		case major == 0 || s.Groups[j.Env.Group()].Former.SystemID == "":
+			return poll.UntilNotified
+		case time.Since(unregisteredAt) < time.Minute:
+			return time.Minute - time.Since(unregisteredAt)
+		default:
 			// A host may have joined later, and configuration management may have restored Debian's file.
 			unregisteredAt = time.Now()
 			err = j.Converter.Unregister(major)
 		}
 		if err != nil && ctx.Err() == nil {
 			j.Env.Log.Warn("could not complete a step of the major upgrade", "phase", u.Phase, "error", err)
+			poll.Sleep(ctx, time.Second)
 		}
+		return time.Second
 	})
 }
 

@@ -18,11 +18,14 @@ import (
 func (n *node) onStateChange(prev, next *fsm.State) {
 	n.member.Supersede(next.Cluster.Superseded)
 	n.leaderGate.OnStateChange(prev, next)
+	if fsm.StateChanged(prev, next) {
+		n.Env.Changes.Notify()
+	}
 	if n.agent != nil {
 		n.agent.StateChanged(prev, next)
 	}
 	if n.backups != nil {
-		n.backups.OnStateChange(next)
+		n.backups.Archiver.NotifyStateChanged()
 	}
 	if n.leader != nil {
 		n.leader.StateChanged(prev, next)
@@ -59,6 +62,7 @@ func (n *node) lead(ctx context.Context, l consensus.Leadership) {
 	term := &env.Leadership{Leadership: l}
 	n.Env.Leading.Store(term)
 	defer n.Env.Leading.Store(nil)
+	n.Env.Changes.Notify()
 	n.leaderGate.Run(ctx, l.State, func(ctx context.Context) { n.leader.Run(ctx, term) })
 }
 

@@ -525,16 +525,21 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 // prefetchAddresses keeps the addresses of the Raft voters and of the group's members known. A node first connects to
 // most of them when it has lost the leader or its primary, and that failover must not depend on DNS.
 func (n *node) prefetchAddresses(ctx context.Context) error {
-	return poll.Every(ctx, time.Second, func() {
+	return n.Env.Changes.Run(ctx, func() time.Duration {
+		hasAll := true
 		raft := n.Env.Consensus.Status()
-		for id, suffrage := range raft.Suffrage {
-			if suffrage == fsm.Voter {
-				n.names.Prefetch(ctx, raft.Peers[id])
+		for id, address := range raft.Peers {
+			if raft.Suffrage[id] == fsm.Voter || !n.Env.State().IsLarge() { // New voters are no change of the state.
+				hasAll = n.names.Prefetch(ctx, address) && hasAll
 			}
 		}
 		for _, member := range n.Env.State().Members(n.Env.Group()) {
-			n.names.Prefetch(ctx, member.Postgres)
+			hasAll = n.names.Prefetch(ctx, member.Postgres) && hasAll
 		}
+		if !hasAll || raft.Leader == "" {
+			return poll.UntilMultiple(time.Second)
+		}
+		return poll.UntilMultiple(dnscache.PrefetchInterval / 4)
 	})
 }
 

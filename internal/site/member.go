@@ -226,10 +226,10 @@ func (m *Member) AddToReport(r fsm.Report) fsm.Report {
 
 // MaintainSites submits the Raft leader's commands about the sites whenever this node leads, until ctx ends.
 func (m *Member) MaintainSites(ctx context.Context) error {
-	return poll.Every(ctx, time.Second, func() {
+	return m.Env.Changes.Run(ctx, func() time.Duration {
 		lead, s := m.Env.Leading.Load(), m.Env.State()
 		if sites := s.Cluster.Sites; lead == nil || !sites.Unconfirmed && len(sites.Pending)+len(sites.Hold.Ends) == 0 {
-			return
+			return poll.UntilNotified
 		}
 		live := map[fsm.NodeID]fsm.Report{}
 		for id := range s.Nodes {
@@ -240,20 +240,26 @@ func (m *Member) MaintainSites(ctx context.Context) error {
 		for _, c := range decide.MaintainSites(s, live, time.Now()) {
 			_, _ = lead.Submit(ctx, c) // After a failure, the next pass decides again.
 		}
+		poll.Tick(ctx, time.Second) // The keepalives change, and so may the state through these commands.
+		return 0
 	})
 }
 
 // SpoolWAL fetches the WAL of a held standby, and releases it up to the cluster's hold point, until ctx ends.
 func (m *Member) SpoolWAL(ctx context.Context) error {
-	return poll.Every(ctx, time.Second, func() {
-		for hasFetched := true; hasFetched; {
-			s := m.state()
-			m.mu.Lock()
-			missing, err := m.Standby.advance(ctx, s, m.Env.Self.NodeID, m.isPromised())
-			m.mu.Unlock()
-			err = cmp.Or(err, m.Standby.fetch(ctx, s, m.group(), missing))
-			m.Env.Jobs.Record(fsm.JobSpool, err)
-			hasFetched = err == nil && len(missing) > 0
+	return m.Env.Changes.Run(ctx, func() time.Duration {
+		s := m.state()
+		m.mu.Lock()
+		missing, err := m.Standby.advance(ctx, s, m.Env.Self.NodeID, m.isPromised())
+		m.mu.Unlock()
+		err = cmp.Or(err, m.Standby.fetch(ctx, s, m.group(), missing))
+		m.Env.Jobs.Record(fsm.JobSpool, err)
+		switch n, isMember := s.Nodes[m.Env.Self.NodeID]; {
+		case err == nil && len(missing) > 0:
+			return 0
+		case err == nil && isMember && !s.IsHeld(n) && !s.IsPassive(n):
+			return poll.UntilNotified
 		}
+		return poll.UntilMultiple(time.Second)
 	})
 }

@@ -88,7 +88,7 @@ func (k *HostKeeper) Faults() fsm.Conditions {
 
 // Run checks the host whenever the server or the needs may have changed, until ctx ends.
 func (k *HostKeeper) Run(ctx context.Context) error {
-	for poll.Sleep(ctx, hostPollInterval) {
+	for poll.Tick(ctx, hostPollInterval) {
 		if seen := k.observed.Load(); seen != nil {
 			pollCtx, cancel := context.WithTimeout(ctx, hostPollTimeout)
 			k.jobs.Record(fsm.JobHostCheck, k.update(pollCtx, *seen, time.Now()))

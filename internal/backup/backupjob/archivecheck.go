@@ -30,7 +30,7 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 	var checked, listed time.Time
 	var epoch fsm.Epoch
 	var made string
-	return poll.Every(ctx, pollInterval, func() {
+	return jobs.Env.Changes.Run(ctx, func() time.Duration {
 		s := jobs.Env.State()
 		g := s.Groups[jobs.Env.Group()]
 		if last := g.Backups.Last; last != nil && (last.ID != made || g.Epoch != epoch) {
@@ -43,15 +43,15 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 		}
 		if !jobs.Env.IsPrimary(s) || g.Maintenance != nil || g.Restore != nil {
 			jobs.Env.Jobs.Record(fsm.JobArchiveCheck, nil)
-			return
+			return poll.UntilNotified
 		}
-		if time.Since(checked) < foreignCheckInterval {
-			return
+		if age := time.Since(checked); age < foreignCheckInterval {
+			return foreignCheckInterval - age
 		}
 		if _, canFetch, _ := jobs.tools.Store(s); !canFetch && len(g.Backups.Foreign) == 0 {
 			checked = time.Now()
 			jobs.Env.Jobs.Record(fsm.JobArchiveCheck, nil)
-			return
+			return foreignCheckInterval
 		}
 		list := time.Since(listed) >= gapCheckInterval
 		err := jobs.checkArchive(ctx, list, nil)
@@ -63,6 +63,7 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 		if err != nil && ctx.Err() == nil {
 			jobs.Env.Log.Warn("could not check the WAL archive", "error", err)
 		}
+		return foreignCheckInterval
 	})
 }
 

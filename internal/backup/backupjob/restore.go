@@ -30,17 +30,22 @@ func (jobs *Runner) RunRestores(ctx context.Context) error {
 	if err := jobs.Env.CatchUp(ctx); err != nil {
 		return err
 	}
-	return jobs.wakeRestores.Every(ctx, pollInterval, func() {
+	return jobs.Env.Changes.Run(ctx, func() time.Duration {
+		wait := poll.UntilNotified
 		if t := jobs.assignedRestoreTest(); t != nil {
 			jobs.runRestoreTest(ctx, *t)
+			wait = retryDelay
 		}
 		if r := jobs.assignedRestore(); r != nil {
 			jobs.runRestore(ctx, r)
+			wait = retryDelay
 		} else if jobs.Env.GroupState().Restore == nil {
 			if err := jobs.pg.Restorer.DropCopy(); err != nil {
 				jobs.Env.Log.Warn("could not remove the directory of an aborted restore", "error", err)
+				wait = retryDelay
 			}
 		}
+		return wait
 	})
 }
 

@@ -34,14 +34,11 @@ type Runner struct {
 	citus    *citus.Pool // nil without Citus
 	tools    *toolCache
 	progress atomic.Pointer[progress.Stats]
-
-	wakeBackups, wakeRestores poll.Signal
 }
 
 // New returns the Runner for a server, including its WAL archiver, and registers the handlers of the backup RPCs.
 func New(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool) *Runner {
 	jobs := &Runner{Env: e, pg: pg, citus: pool, tools: &toolCache{pg: pg, self: e.Self.NodeID}}
-	jobs.wakeBackups, jobs.wakeRestores = poll.NewSignal(), poll.NewSignal()
 	jobs.Archiver = archive.New(archive.Config{
 		Self: e.Self.NodeID, Socket: serverconfig.WALSocket(pg.Host.Config), State: e.State,
 		AwaitCurrentState: e.CatchUp, Jobs: &e.Jobs,
@@ -50,18 +47,6 @@ func New(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool) *Runner {
 	})
 	jobs.handleCalls(e.Router)
 	return jobs
-}
-
-// OnStateChange wakes the archiver, and the loops for which the new replicated state has a job. It never blocks.
-func (jobs *Runner) OnStateChange(s *fsm.State) {
-	jobs.Archiver.NotifyStateChanged()
-	g := s.Groups[jobs.Env.Group()]
-	if g.Backups.Run != nil {
-		jobs.wakeBackups.Notify()
-	}
-	if g.Restore != nil {
-		jobs.wakeRestores.Notify()
-	}
 }
 
 // OpenTool returns the backup tool that the state s names for this node's server, or an error if backups are off.
@@ -148,14 +133,18 @@ func (jobs *Runner) prepareRepositories(ctx context.Context, settings fsm.Backup
 	return jobs.checkArchive(ctx, true, nil)
 }
 
-const pollInterval = time.Second
+// retryDelay is the time until a job is repeated whose result was not recorded.
+const retryDelay = time.Second
 
 // RunBackups runs the backups that the replicated state assigns to this node, until ctx ends.
 func (jobs *Runner) RunBackups(ctx context.Context) error {
-	return jobs.wakeBackups.Every(ctx, pollInterval, func() {
-		if run := jobs.assignedBackup(); run != nil {
-			jobs.runBackup(ctx, *run)
+	return jobs.Env.Changes.Run(ctx, func() time.Duration {
+		run := jobs.assignedBackup()
+		if run == nil {
+			return poll.UntilNotified
 		}
+		jobs.runBackup(ctx, *run)
+		return retryDelay
 	})
 }
 

@@ -22,7 +22,7 @@ import (
 )
 
 // Env is the identity of a node and its access to the rest of the cluster. Package node fills it in while it starts,
-// and does not change it afterwards, except for Management, Jobs and the atomic fields.
+// and does not change it afterwards, except for Management, Jobs, Changes and the atomic fields.
 type Env struct {
 	Config config.Config
 	Dir    statedir.Dir
@@ -41,6 +41,10 @@ type Env struct {
 
 	// Jobs receives the results of the node's background jobs.
 	Jobs jobwatch.Tracker
+
+	// Changes is notified when more than progress values have changed in the replicated state, and when this node
+	// becomes the Raft leader.
+	Changes poll.Broadcast
 
 	// IsRaftOpen is true once Consensus is set. The peer port accepts connections before that.
 	IsRaftOpen atomic.Bool

@@ -27,8 +27,14 @@ const (
 // its own copy of the state.
 func (m *Member) WatchForRemoval(ctx context.Context, onRemoved func()) error {
 	for poll.Tick(ctx, askInterval) {
+		changed := m.Env.Changes.Next()
 		silence := m.Env.Consensus.Status().LastContact
 		if _, member := m.Env.State().Nodes[m.Env.Self.NodeID]; member && silence >= 0 && silence < maxLeaderSilence {
+			select {
+			case <-ctx.Done():
+			case <-changed:
+			case <-time.After(maxLeaderSilence - silence - askInterval):
+			}
 			continue
 		}
 		for id, addr := range m.Env.KnownPeers() {

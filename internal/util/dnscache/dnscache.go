@@ -16,8 +16,8 @@ import (
 const (
 	// lookupWait is how long a connection waits for DNS before it uses the last known addresses.
 	lookupWait = 200 * time.Millisecond
-	// prefetchInterval is the age at which Prefetch looks a known name up again.
-	prefetchInterval = time.Minute
+	// PrefetchInterval is the age at which Prefetch looks a known name up again.
+	PrefetchInterval = time.Minute
 )
 
 // Cache has the last known addresses of host names.
@@ -36,13 +36,15 @@ type entry struct {
 func New() *Cache { return &Cache{lookUpHost: net.DefaultResolver.LookupHost} }
 
 // Prefetch looks up the name in an address (host:port) in the background, unless it has done so recently. DNS may be
-// down when the first connection to that host is needed.
-func (c *Cache) Prefetch(ctx context.Context, address string) {
+// down when the first connection to that host is needed. The result is false if a lookup was necessary.
+func (c *Cache) Prefetch(ctx context.Context, address string) (isCurrent bool) {
 	host, _, _ := net.SplitHostPort(address)
 	e, isKnown := c.known.Load(host)
-	if host != "" && net.ParseIP(host) == nil && (!isKnown || time.Since(e.(entry).foundAt) > prefetchInterval) {
+	if host != "" && net.ParseIP(host) == nil && (!isKnown || time.Since(e.(entry).foundAt) > PrefetchInterval) {
 		c.refresh(ctx, host)
+		return false
 	}
+	return true
 }
 
 // LastKnownAddress returns one of a host's last known IP addresses without a lookup, or "". The Cache may be nil.
