@@ -24,8 +24,11 @@ type messageTracker struct {
 	// leadsIn reports whether this node is the Raft leader in the given term.
 	leadsIn func(term uint64) bool
 
-	mu       sync.Mutex
-	accepted map[raft.ServerID]acceptedMessage
+	requested poll.Broadcast // see requestHeartbeats
+
+	mu          sync.Mutex
+	accepted    map[raft.ServerID]acceptedMessage
+	requestedAt time.Time
 }
 
 // acceptedMessage describes the newest message that a peer has accepted.
@@ -53,17 +56,39 @@ func (p *messageTracker) getLastAccepted(id raft.ServerID) acceptedMessage {
 	return p.accepted[id]
 }
 
+// requestHeartbeats ends the delay of each voter's next heartbeat.
+func (p *messageTracker) requestHeartbeats() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.requestedAt = time.Now()
+	p.requested.Notify()
+}
+
+// untilTurn returns the time until a voter needs a heartbeat.
+func (p *messageTracker) untilTurn(id raft.ServerID) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	sentAt := p.accepted[id].sentAt
+	if sentAt.IsZero() || sentAt.Before(p.requestedAt) {
+		return 0
+	}
+	return untilRoundedDown(sentAt.Add(p.interval), p.interval)
+}
+
 // awaitTurn waits until a voter needs a heartbeat, or until ctx ends. It returns errLeadershipEnded if the leadership
 // of the given term has ended during the wait, because the heartbeat would then only delay the next election.
 func (p *messageTracker) awaitTurn(ctx context.Context, id raft.ServerID, term uint64) error {
 	for {
-		sentAt := p.getLastAccepted(id).sentAt
-		if sentAt.IsZero() {
+		requested := p.requested.Next()
+		delay := p.untilTurn(id)
+		if delay <= 0 {
 			return nil
 		}
-		delay := untilRoundedDown(sentAt.Add(p.interval), p.interval)
-		if delay <= 0 || !poll.Sleep(ctx, delay) {
+		select {
+		case <-ctx.Done():
 			return nil
+		case <-requested:
+		case <-time.After(delay):
 		}
 		if !p.leadsIn(term) {
 			return errLeadershipEnded

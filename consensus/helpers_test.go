@@ -30,6 +30,7 @@ const clusterID = "0c0c0c0c-0000-4000-8000-000000000001"
 
 // harness runs nodes over one network. In a synctest bubble, that network is a FakeNet.
 type harness struct {
+	protocol    int // of the first node; 0 means the newest
 	t           testing.TB
 	fake        *transporttest.FakeNet // nil for real TCP
 	ca          *pki.CA
@@ -171,8 +172,10 @@ func (p *peer) run() {
 func (h *harness) bootstrap(id fsm.NodeID, addr string, settings fsm.Settings) *peer {
 	h.t.Helper()
 	p := h.open(id, addr)
+	first := node(id, addr, 0)
+	first.Protocol = cmp.Or(h.protocol, first.Protocol)
 	err := p.Bootstrap(fsm.Bootstrap{
-		ClusterID: clusterID, Incarnation: h.incarnation, Settings: settings, Node: node(id, addr, 0),
+		ClusterID: clusterID, Incarnation: h.incarnation, Settings: settings, Node: first,
 		Token: &fsm.Token{ID: "tok", Uses: 100},
 	})
 	require.NoError(h.t, err)

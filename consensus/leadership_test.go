@@ -97,9 +97,9 @@ func TestElectionAbortsPendingKeepalive(t *testing.T) {
 	})
 }
 
-// TestOpenPrimariesShareAnEntry checks that the first keepalives which a leader gets from running primaries share one
+// TestOpenPrimariesNeedNoEntry checks that the first keepalives which a leader gets from running primaries need no
 // log entry. With one entry each, the number of messages would grow with the square of the cluster's size.
-func TestOpenPrimariesShareAnEntry(t *testing.T) {
+func TestOpenPrimariesNeedNoEntry(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1, 2)
 		l := h.leader()
@@ -122,7 +122,7 @@ func TestOpenPrimariesShareAnEntry(t *testing.T) {
 		}
 		wg.Wait()
 		time.Sleep(100 * time.Millisecond)
-		require.Equal(t, s.Index+1, l.State().Index)
+		require.Equal(t, s.Index, l.State().Index)
 	})
 }
 

@@ -24,6 +24,9 @@ type logHealth struct {
 
 	writeError  error // the first error since the last successful write
 	failedSince time.Time
+	// hasEntryFailed means that the last write of entries has failed. A mere flush of the store does not disprove that.
+	hasEntryFailed bool
+	spaceError     error // why the last check could not allocate a page
 
 	awaitedIndex uint64 // an index that the leader has committed
 	awaitedSince time.Time
@@ -31,12 +34,29 @@ type logHealth struct {
 }
 
 // recordWrite stores the result of a write to the Raft log.
-func (h *logHealth) recordWrite(err error) {
+func (h *logHealth) recordWrite(err error, hasEntries bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	if hasEntries {
+		h.hasEntryFailed = err != nil
+	} else if h.hasEntryFailed {
+		return
+	}
 	if err == nil || h.writeError == nil {
 		h.writeError, h.failedSince = err, time.Now()
 	}
+}
+
+func (h *logHealth) recordSpace(err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.spaceError = err
+}
+
+func (h *logHealth) isOutOfSpace() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.spaceError != nil
 }
 
 // recordAnswer compares this node's applied index with the leader's index in the answer to a keepalive.
@@ -61,6 +81,8 @@ func (n *Node) LogCondition() fsm.Condition {
 	switch {
 	case h.writeError != nil && time.Since(h.failedSince) >= unwritableAfter:
 		return fsm.RaftLogUnwritable.With(n.cfg.Dir, h.writeError)
+	case h.spaceError != nil:
+		return fsm.RaftLogUnwritable.With(n.cfg.Dir, h.spaceError)
 	case n.store.writes.isStalledFor(unwritableAfter):
 		return fsm.RaftLogHangs.With(n.cfg.Dir)
 	case n.State().Index < h.awaitedIndex && h.lateAnswers >= behindAnswers &&

@@ -51,6 +51,8 @@ type Config struct {
 	Volatile bool
 	// OnChange is called after every applied entry, by one goroutine. It must not block.
 	OnChange func(prev, next *fsm.State)
+	// OnConfirm is called with each answer to a keepalive that shows this node to be current. It must not block.
+	OnConfirm func(lease.KeepaliveAnswer)
 	// OnTick is called on the leader with the commit latency of each log entry. It must not block.
 	OnTick func(time.Duration)
 	// CountDiskWrites returns the number of writes that the disk of Dir has completed. It must not block.
@@ -106,6 +108,9 @@ type Node struct {
 	watermark *watermark
 	refilled  poll.Broadcast // fires when an incomplete log has become complete
 
+	diskCheckDue poll.Signal
+	confirmedAt  atomic.Pointer[time.Time] // see Status.ConfirmedAt
+
 	cancel       context.CancelFunc // ends Run
 	failure      atomic.Pointer[error]
 	applied      poll.Broadcast
@@ -136,7 +141,7 @@ func Open(cfg Config) (*Node, error) {
 	}
 	st.writes.countDiskWrites = cfg.CountDiskWrites
 	st.onWrite = cfg.OnWrite
-	n := &Node{cfg: cfg, store: st, cancel: func() {}}
+	n := &Node{cfg: cfg, store: st, cancel: func() {}, diskCheckDue: poll.NewSignal()}
 	n.machine = fsm.NewMachine(cfg.Apply, n.publish, n.fatal)
 	n.book = newAddressBook(cfg, n.State)
 	n.snaps, err = openSnapshots(cfg.Dir, newLibraryLogger(cfg.Log, "raft", n.machine.State))
@@ -221,6 +226,9 @@ func (n *Node) Run(ctx context.Context) error {
 	if err != nil {
 		cancel()
 	}
+	var diskChecks sync.WaitGroup // A check that hangs must not keep Raft running.
+	defer diskChecks.Wait()
+	diskChecks.Go(func() { n.checkDisk(ctx) })
 	var both errgroup.Group
 	both.Go(func() error {
 		n.leadWhenElected(ctx, rf)

@@ -169,6 +169,17 @@ func checkProposal(data []byte, clusterProtocol int) error {
 // from the time of this one attempt. After any error, the caller must treat the lease as not renewed. Keepalive stops
 // waiting when a new leader is elected.
 func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
+	answer, err := n.deliverKeepalive(ctx, k)
+	if rf := n.raft.Load(); err == nil && rf != nil && rf.LastIndex() >= answer.Index && !n.isLogStalled() {
+		n.confirmedAt.Store(new(time.Now()))
+		if n.cfg.OnConfirm != nil {
+			n.cfg.OnConfirm(answer)
+		}
+	}
+	return answer, err
+}
+
+func (n *Node) deliverKeepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	if t := n.workingTerm(); t != nil {
 		return t.keepalive(ctx, k)
 	}
@@ -177,6 +188,7 @@ func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 	answer, err := askLeader(ctx, n, keepaliveCall, k)
 	if err == nil {
 		n.store.health.recordAnswer(n.State().Index, answer.Index)
+		n.requestDiskCheck(followerDiskCheckInterval)
 		n.outageEndedAt.Store(new(time.Time)) // A leader answers only after it has recorded a cold start.
 	} else if errors.Is(err, context.DeadlineExceeded) {
 		// A node that can send but not receive would seem alive for as long as it has open connections to try.

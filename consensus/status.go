@@ -24,6 +24,9 @@ type Status struct {
 	SlowestTick time.Duration               `json:"slowest_tick"` // the leader's highest commit latency in a minute
 	Peers       map[fsm.NodeID]string       `json:"peers"`        // the most likely address of each other node
 
+	// ConfirmedAt is when a leader's answer to a keepalive last showed that this node has all committed entries.
+	ConfirmedAt time.Time `json:"-"`
+
 	// LastTerm and LastIndex identify the last entry of the local log, which may not be committed.
 	LastTerm  uint64 `json:"last_term,omitzero"`
 	LastIndex uint64 `json:"last_index,omitzero"`
@@ -36,6 +39,9 @@ func (n *Node) Status() Status {
 	s := Status{
 		Suffrage: map[fsm.NodeID]fsm.Suffrage{}, Peers: map[fsm.NodeID]string{}, Applied: n.State().Index,
 		LastContact: -1,
+	}
+	if at := n.confirmedAt.Load(); at != nil {
+		s.ConfirmedAt = *at
 	}
 	for _, id := range n.book.peers() {
 		s.Peers[id] = n.book.addr(id)

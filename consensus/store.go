@@ -46,6 +46,7 @@ var (
 type store struct {
 	*raftboltdb.BoltStore
 	write   func([]*raft.Log) error // writes to the log; tests replace it to simulate a slow disk
+	writing chan struct{}           // holds a token during a write; unlike a mutex, it works under testing/synctest
 	writes  writeTimer
 	onWrite func() // Config.OnWrite
 	health  logHealth
@@ -70,7 +71,9 @@ func openStore(dir string) (*store, error) {
 	return newStore(b), nil
 }
 
-func newStore(b *raftboltdb.BoltStore) *store { return &store{BoltStore: b, write: b.StoreLogs} }
+func newStore(b *raftboltdb.BoltStore) *store {
+	return &store{BoltStore: b, write: b.StoreLogs, writing: make(chan struct{}, 1)}
+}
 
 // openBolt opens the store, which the caller must have verified: bbolt panics on a damaged file.
 func openBolt(dir string, readOnly bool) (b *raftboltdb.BoltStore, err error) {
@@ -105,11 +108,12 @@ func storeError(dir string, err error) error {
 }
 
 func (s *store) beginWrite() (end func()) {
-	end = s.writes.begin()
+	s.writing <- struct{}{}
+	endTiming := s.writes.begin()
 	if s.onWrite != nil {
 		s.onWrite()
 	}
-	return end
+	return func() { endTiming(); <-s.writing }
 }
 
 // StoreLog implements raft.LogStore.
@@ -119,7 +123,7 @@ func (s *store) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l})
 func (s *store) StoreLogs(logs []*raft.Log) error {
 	defer s.beginWrite()()
 	err := s.write(logs)
-	s.health.recordWrite(err)
+	s.health.recordWrite(err, len(logs) > 0)
 	return err
 }
 

@@ -28,6 +28,10 @@ const (
 	expireRetryDelay  = 50 * time.Millisecond // while an Expire is pending, and after a failed one
 )
 
+// quietLogProtocol is the protocol version from which an idle cluster appends no entries. The proxy of an older node
+// takes a Raft index that stands still for a lost leader.
+const quietLogProtocol = 4
+
 // term is the Raft leader's state for one term. It is created once the new leader has applied all earlier log entries.
 // Its event loop (the method run) is the only goroutine that appends commands to the log and expires leases. No
 // keepalive waits for that loop, because the loop waits for the disk.
@@ -240,8 +244,8 @@ func awaitOutcome(f raft.ApplyFuture) outcome {
 		ErrUnknownOutcome)}
 }
 
-// tick appends one Raft log entry with the reports of the batched keepalives. The entry also shows the other nodes that
-// their state is current, and which earlier entries are committed.
+// tick appends one Raft log entry with the changed reports of the batched keepalives. If no entry is needed, it sends
+// heartbeats instead, because the keepalives wait for the voters to confirm the leadership.
 func (t *term) tick(ctx context.Context, wg *sync.WaitGroup) {
 	t.mu.Lock()
 	batch, changed := t.batch, t.newlyGranted
@@ -259,6 +263,13 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup) {
 			reports[id] = k.Report
 			t.lsnAt[id] = time.Now()
 		}
+	}
+	// An answer names the commit index. After a change of the voters, the state reaches it only with a further command.
+	needsEntry := len(reports) > 0 || len(changed) > 0 || t.isCommitUnannounced || s.Index < t.rf.CommitIndex()
+	if !needsEntry && s.Cluster.ActiveProtocol >= quietLogProtocol {
+		t.n.net.messages.requestHeartbeats()
+		t.rf.VerifyLeader() // This only wakes the library's senders. Its result would prove nothing.
+		return
 	}
 	t.pendingTicks++
 	t.pendingSince.CompareAndSwap(nil, new(time.Now()))
@@ -350,6 +361,7 @@ func (t *term) onExpireDone(g fsm.GroupID, hasFailed bool) {
 // node's first keepalive in a renewal interval, it joins the next tick, and the voters must confirm the leadership.
 func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	k.Report = k.Report.Sanitized() // A report that differs from the state's copy is replicated again and again.
+	t.n.requestDiskCheck(leaderDiskCheckInterval)
 	s := t.n.State()
 	t.mu.Lock()
 	sincePrevious := time.Since(t.lastKeepalives[k.Node].At)
@@ -428,7 +440,7 @@ func (t *term) listPresence(s *fsm.State, g fsm.GroupID) (present []fsm.NodeID, 
 }
 
 // scheduleOf returns the schedule of a group's keepalives. The groups renew their leases at the same moments, so that
-// one Raft log entry serves many keepalives. In a large cluster they take turns, because a single burst would take
+// one round of messages serves many keepalives. In a large cluster they take turns, because a single burst would take
 // so long to process that the last nodes would seem unreachable.
 //
 // The schedule follows the wall clock, like the agents' loops, so that a keepalive carries a new observation. A step of

@@ -340,7 +340,7 @@ func TestLeaseClock(t *testing.T) {
 	})
 }
 
-// TestIdleTicks checks that seven idle nodes share their log entries, and produce one entry per renewal interval.
+// TestIdleTicks checks that seven idle nodes keep their leases and their states current without any log entry.
 func TestIdleTicks(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		h.ttl = 20 * time.Second
@@ -353,12 +353,15 @@ func TestIdleTicks(t *testing.T) {
 			time.Sleep(70 * time.Millisecond) // Start outside the common schedule.
 			defer p.startKeepalives(p.State().Nodes[p.id].Group, "i", fsm.Epoch{})()
 		}
-		time.Sleep(5 * time.Second)
 		l := h.leader()
+		time.Sleep(5 * time.Second)
 		before := l.State().Index
 		time.Sleep(30 * time.Second)
-		if n := l.State().Index - before; n < 14 || n > 17 {
-			t.Errorf("%d entries in 30 s, want about 15", n)
+		if n := l.State().Index - before; n != 0 {
+			t.Errorf("%d entries in 30 s, want none", n)
+		}
+		for _, p := range all {
+			require.Less(t, time.Since(p.Status().ConfirmedAt), 1100*time.Millisecond, p.id)
 		}
 		for _, g := range l.State().Groups {
 			if !g.HasHolder() {
@@ -754,5 +757,46 @@ func TestPresenceDatesTheSilenceOfAbsentMembers(t *testing.T) {
 		present, silences := leader.listPresence(s, 0)
 		require.Equal(t, []fsm.NodeID{"alive"}, present)
 		require.Equal(t, map[fsm.NodeID]time.Duration{"silent": time.Minute}, silences)
+	})
+}
+
+// TestIdleLeaderWithHungDiskIsReplaced checks that the fault is found before a failover needs the log.
+func TestIdleLeaderWithHungDiskIsReplaced(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		h.ttl = 20 * time.Second
+		all := h.startCluster(0, 0, 0)
+		l := h.leader()
+		rest := others(all, l)
+		defer rest[0].startKeepalives(0, "i", fsm.Epoch{})()
+		time.Sleep(10 * time.Second)
+		hang := make(chan struct{})
+		defer close(hang)
+		l.hang.Store(&hang)
+		h.eventually(7*time.Second, "another leader", func() bool { return rest[0].isLeading() || rest[1].isLeading() })
+	})
+}
+
+func TestStateReachesTheIndexOfAnAnswerAfterABarrier(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		l := h.startCluster(0)[0]
+		e := h.grant(l, 0, "i")
+		defer l.startKeepalives(0, "i", e)()
+		time.Sleep(10 * time.Second)
+		require.NoError(t, l.raft.Load().Barrier(time.Second).Error())
+		answer, err := l.sendKeepalive(0, "i", e)
+		require.NoError(t, err)
+		h.eventually(time.Second, "the state is as new", func() bool { return l.State().Index >= answer.Index })
+	})
+}
+
+func TestOlderNodesStillGetEmptyTicks(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		h.protocol = quietLogProtocol - 1
+		l := h.startCluster(0)[0]
+		defer l.startKeepalives(0, "i", fsm.Epoch{})()
+		time.Sleep(10 * time.Second)
+		before := l.State().Index
+		time.Sleep(2 * lease.MaxRenewalInterval)
+		require.Greater(t, l.State().Index, before)
 	})
 }

@@ -21,6 +21,7 @@ type writeTimer struct {
 
 	mu           sync.Mutex
 	began        time.Time // zero between writes
+	endedAt      time.Time // of the last write
 	stall        poll.StallTimer[uint64]
 	lastDuration time.Duration
 }
@@ -35,7 +36,15 @@ func (w *writeTimer) begin() (end func()) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.began, w.lastDuration = time.Time{}, time.Since(began)
+		w.endedAt = time.Now()
 	}
+}
+
+// isIdleFor reports whether no write has been in progress for the given time.
+func (w *writeTimer) isIdleFor(d time.Duration) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.began.IsZero() && time.Since(w.endedAt) >= d
 }
 
 func (w *writeTimer) isWriting() bool {

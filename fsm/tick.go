@@ -7,8 +7,8 @@ import (
 
 func init() { register(sanitizeText, Tick{}) }
 
-// Tick is the command that stores the nodes' changed status reports. An empty Tick shows the nodes that their state
-// is current, and serves as a linearizable read.
+// Tick is the command that stores the nodes' changed status reports. An empty Tick shows the nodes which entries are
+// committed, and serves as a linearizable read.
 type Tick struct {
 	Reports map[NodeID]Report `json:"reports,omitempty"`
 }

@@ -7,7 +7,6 @@ const (
 	// node has failed.
 	maxInterval = 500 * time.Millisecond
 	// MaxRenewalInterval limits how much of a long lease has already passed when the Raft majority becomes unavailable.
-	// It is also the usual time between two log entries of an idle cluster.
 	MaxRenewalInterval = 2 * time.Second
 )
 
@@ -15,8 +14,7 @@ const (
 func Interval(ttl time.Duration) time.Duration { return min(ttl/10, maxInterval) }
 
 // RenewalInterval returns the time between two renewals of a lease with the given TTL. It is a multiple of Interval.
-// Every renewal causes a tick, which each node writes to its Raft log,
-// so the keepalives in between only show that the node is alive.
+// Every renewal needs a round of messages to the voters, so the keepalives in between only show that the node is alive.
 func RenewalInterval(ttl time.Duration) time.Duration {
 	return min(ttl/10, MaxRenewalInterval).Truncate(Interval(ttl))
 }

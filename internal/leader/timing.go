@@ -14,8 +14,8 @@ const (
 	// maxSteps limits the events that are recorded for one change of primary. Beyond the limit, an event in the middle
 	// is dropped.
 	maxSteps = 24
-	// maxEntryGap is the longest normal time between two Raft entries, with an allowance for one Raft election. After a
-	// longer gap, this node may be replaying old entries.
+	// maxEntryGap is the longest normal time between two Raft entries or renewals, with an allowance for one Raft
+	// election. After a longer gap, this node may be replaying old entries.
 	maxEntryGap = lease.MaxRenewalInterval + 2500*time.Millisecond
 	// sameIncidentWithin is the time within which two failures are assumed to have the same cause.
 	sameIncidentWithin = 3 * time.Second
@@ -30,12 +30,13 @@ const (
 // hosts. See design/interfaces.md#problems-and-timings.
 type stopwatch struct {
 	mu           sync.Mutex
-	applied      []time.Time // applied holds when the last Raft entries were applied, oldest first.
+	applied      []time.Time // applied holds the times of the last Raft entries and renewals, oldest first.
+	renewalAt    time.Time   // renewalAt is when the Raft leader is next due to renew the leases.
 	steadySince  time.Time   // steadySince is the end of the last gap longer than maxEntryGap.
 	leadingSince time.Time   // leadingSince is zero on a follower.
 	// previousLeaderContact is when the previous leader was last known to work, or zero if that is unknown.
 	previousLeaderContact time.Time
-	previousLeaderEntry   time.Time // when its last entry was applied, which is about when it last renewed a lease
+	previousLeaderEntry   time.Time // its last entry or renewal
 	signsOfLife           map[fsm.GroupID]signsOfLife
 	changes               map[fsm.GroupID]*primaryChange
 	// lastMaintenance says when each group was last seen under maintenance.
@@ -69,14 +70,35 @@ func acknowledgesCommits(g fsm.Group) bool {
 	return g.IsOpen() && !g.Lease.Revoked && !g.Op.IsIrreversible() && (g.IsSyncEstablished() || g.Sync.Target().K == 0)
 }
 
-// onApplied records the time of each step in a change of primary that one Raft entry has caused.
-func (w *stopwatch) onApplied(now time.Time, prev, next *fsm.State) {
+// StateConfirmed must be called when the answer to a keepalive shows that this node is current. It never blocks.
+func (l *Leader) StateConfirmed(answer lease.KeepaliveAnswer) {
+	l.stopwatch.onConfirmed(time.Now(), answer.RenewIn)
+}
+
+// onConfirmed records a renewal of the leases if one was due. An idle cluster appends no entry for it.
+func (w *stopwatch) onConfirmed(now time.Time, renewIn time.Duration) {
+	const jitter = 200 * time.Millisecond
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if !now.Before(w.renewalAt) {
+		w.recordContact(now)
+	}
+	w.renewalAt = now.Add(renewIn - jitter)
+}
+
+// recordContact notes that this node follows a working Raft leader. The caller holds w.mu.
+func (w *stopwatch) recordContact(now time.Time) {
 	if n := len(w.applied); n == 0 || now.Sub(w.applied[n-1]) > maxEntryGap {
 		w.steadySince = now
 	}
 	w.applied = append(w.applied[max(0, len(w.applied)-63):], now)
+}
+
+// onApplied records the time of each step in a change of primary that one Raft entry has caused.
+func (w *stopwatch) onApplied(now time.Time, prev, next *fsm.State) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.recordContact(now)
 	if !fsm.StateChanged(prev, next) {
 		return
 	}

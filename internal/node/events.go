@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/consensus"
+	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/api/metrics"
@@ -51,6 +52,12 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 		n.member.Refresh()
 	}
 	n.emitEvents(prev, next)
+}
+
+func (n *node) onStateConfirmed(answer lease.KeepaliveAnswer) {
+	if n.leader != nil {
+		n.leader.StateConfirmed(answer)
+	}
 }
 
 // lead performs the Raft leader's duties. It is called when this node becomes the leader, and ctx ends with the term.

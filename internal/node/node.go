@@ -361,7 +361,7 @@ func (n *node) openPeerPort() (err error) {
 		Mux: e.Mux, Dialer: e.Dialer, RPC: n.rpc, Client: e.Client, Clock: clock, Log: e.Log,
 		OnChange: n.onStateChange, OnTick: n.metrics.ObserveTick, Lead: n.lead,
 		WatermarkFile: e.Dir.WatermarkFile(), Jobs: &e.Jobs, SiteFailover: n.site.FoundedBy(),
-		CountDiskWrites: raftDisk.CountWrites,
+		CountDiskWrites: raftDisk.CountWrites, OnConfirm: n.onStateConfirmed,
 	})
 	e.IsRaftOpen.Store(err == nil)
 	e.Mux.Recheck() // Until now, the removed nodes were unknown.

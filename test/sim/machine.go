@@ -195,6 +195,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 		ID: m.id, Name: m.name, Advertise: m.host + ":7400", Dir: m.raftDir(), Seeds: seeds,
 		Mux: mux, Dialer: dialer, RPC: rpc,
 		Client: p.client, Clock: p.leaderClock, Log: log, OnChange: p.onStateChange, OnWrite: p.writeRaftLog,
+		OnConfirm:       p.leader.StateConfirmed,
 		CountDiskWrites: p.countRaftDiskWrites,
 		WatermarkFile:   m.watermarkFile(),
 		Lead: func(ctx context.Context, l consensus.Leadership) {

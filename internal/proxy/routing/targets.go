@@ -143,7 +143,7 @@ func (ts *targets) run(ctx context.Context) error {
 		st := ts.status()
 		ts.isCaughtUp = ts.isCaughtUp || st.LastContact >= 0 && st.Applied >= st.Commit
 		s := ts.state()
-		ts.withdrawal.observe(s)
+		ts.withdrawal.observe(s, st.ConfirmedAt)
 		if ts.isCaughtUp { // Until then, the proxy process keeps the former agent's routes.
 			lists := ts.computeTargets(s, time.Now())
 			ts.withdrawUnusable(ctx, lists)

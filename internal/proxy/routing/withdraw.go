@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/proxy"
@@ -17,6 +16,9 @@ import (
 // withdrawAfter is how long a server must stay unusable before the proxy gives it up. A failover ends sooner, so the
 // proxies of the surviving nodes hold their new clients meanwhile.
 const withdrawAfter = 2 * time.Second
+
+// confirmationInterval is the longest time between two keepalives that the Raft leader answers.
+const confirmationInterval = 1500 * time.Millisecond
 
 // withdrawal decides which listed servers the proxy gives up (design/clients.md#a-proxy-that-cannot-serve): those on
 // lost hosts and, while its cluster state is stale, the primaries that do not confirm that they can commit.
@@ -29,19 +31,26 @@ type withdrawal struct {
 
 	state         *fsm.State // the newest state
 	index         uint64     // the Raft index of the newest state
-	advancedAt    time.Time  // when that index was first seen
+	currentAt     time.Time  // when that state was last known to be current
 	isStale       bool
 	unusableSince sync.Map // maps a primaryID to a time.Time
 }
 
-// observe records whether the state is stale. A Raft leader appends an entry at least once per renewal interval, so the
-// index stands still only if this node is cut off, cannot write its log, or has no leader.
-func (w *withdrawal) observe(s *fsm.State) {
+// observe records whether the state is stale. It is current when its index advances, and when the Raft leader confirms
+// it. Neither happens if this node is cut off, cannot write its log, or has no leader.
+func (w *withdrawal) observe(s *fsm.State, confirmedAt time.Time) {
 	w.state = s
-	if s.Index != w.index || w.advancedAt.IsZero() {
-		w.index, w.advancedAt = s.Index, time.Now()
+	if s.Index != w.index || w.currentAt.IsZero() {
+		w.index, w.currentAt = s.Index, time.Now()
+	} else if confirmedAt.After(w.currentAt) {
+		w.currentAt = confirmedAt
 	}
-	w.isStale = time.Since(w.advancedAt) > lease.MaxRenewalInterval+s.Cluster.Settings.ToleratedSilence()
+	w.isStale = w.untilStale() <= 0
+}
+
+// untilStale returns the time until the state becomes stale, unless it advances or is confirmed.
+func (w *withdrawal) untilStale() time.Duration {
+	return time.Until(w.currentAt.Add(confirmationInterval + w.state.Cluster.Settings.ToleratedSilence()))
 }
 
 // filter returns the servers of one port that keep sessions. It also returns an error if the port should refuse
@@ -105,7 +114,7 @@ func (w *withdrawal) check(ctx context.Context, t proxy.Target) (err error) {
 		err = errors.New("it is unhealthy, and this node's cluster state is too stale to name a successor")
 		w.unusableSince.Store(id, began.Add(-withdrawAfter))
 	case w.isStale && !t.Epoch.IsZero(): // The clients of a standby do not expect current data.
-		err = w.confirm(ctx, t, time.Since(w.advancedAt))
+		err = w.confirm(ctx, t, time.Since(w.currentAt))
 	}
 	if err == nil {
 		w.unusableSince.Delete(id)

@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/consensus"
-	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/proxy"
@@ -71,13 +70,14 @@ func TestProxyThatCannotServeRefusesClients(t *testing.T) {
 // startTargets computes the routes of a primary port and a standby port. The flag shows whether a port refuses clients.
 func startTargets(t *testing.T, now func() *situation) (ts *targets, refuses *atomic.Bool) {
 	state := func() *fsm.State {
-		s := newCitusState(editGroup(0, func(g *fsm.Group) { g.Lease.Revoked = now().hasNoPrimary }))
-		if !now().isLogStuck {
-			s.Index = uint64(time.Now().UnixNano() / int64(lease.MaxRenewalInterval))
-		}
-		return s
+		return newCitusState(editGroup(0, func(g *fsm.Group) { g.Lease.Revoked = now().hasNoPrimary }))
 	}
-	status := func() consensus.Status { return consensus.Status{} }
+	status := func() (st consensus.Status) {
+		if !now().isLogStuck {
+			st.ConfirmedAt = time.Now().Truncate(time.Second)
+		}
+		return st
+	}
 	ts, refuses = newTargets(state, nil, status, config.ProxyStandby{Groups: "coordinator"}), new(atomic.Bool)
 	ts.listeners = []proxy.Listener{{Kind: proxy.Primary}, {Kind: proxy.Standby}}
 	ts.setRefusals = func(why map[proxy.Kind]error) {
