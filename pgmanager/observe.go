@@ -31,6 +31,7 @@ type Monitor struct {
 	logins   *LoginGuard
 
 	recovery recoveryWatch
+	resting  restingState
 }
 
 // Observation is a snapshot of the local server's state, read with one SQL query. If the server does not answer, only
@@ -85,6 +86,7 @@ type Observation struct {
 
 	newestTimeline fsm.Timeline // standby: the newest timeline that the server knows
 	segmentSize    uint64       // bytes
+	isBlocked      bool         // another session of Matriarch waits for a lock
 
 	maxSenders, maxConnections int
 }
@@ -146,7 +148,10 @@ const queryTimeout = 10 * time.Second
 // Observe queries the server's state once, in the long-lived monitoring session. If the server is down, starting,
 // refusing logins or too slow, the Observation gives the reason. A slow query continues in the background, and the next
 // call waits for that query instead of opening another session.
-func (m *Monitor) Observe(ctx context.Context) Observation {
+func (m *Monitor) Observe(ctx context.Context) Observation { return m.observe(ctx, m.query) }
+
+// observe calls query once the monitoring session is locked and open.
+func (m *Monitor) observe(ctx context.Context, query func(context.Context) (Observation, error)) Observation {
 	ctx, cancel := context.WithTimeout(ctx, host.ObserveTimeout)
 	defer cancel()
 	session := &m.sessions.Monitoring
@@ -178,7 +183,11 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 		defer session.Unlock()
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), queryTimeout)
 		defer cancel()
-		s, err := m.query(ctx)
+		var s Observation
+		err := m.openSession(ctx)
+		if err == nil {
+			s, err = query(ctx)
+		}
 		if err != nil {
 			switch { // The session is kept while locks block this query, because they may also block a new login.
 			case isLockTableFull(err):
@@ -231,28 +240,35 @@ type observedRow struct {
 	flush         fsm.LSN
 	segmentSize   uint64
 	loadedAt      time.Time // when the session last loaded the configuration files
-	isBlocked     bool      // another session of Matriarch waits for a lock
 }
 
-func (m *Monitor) query(ctx context.Context) (Observation, error) {
+// openSession opens the monitoring session if necessary, and keeps its statements out of the server's log.
+func (m *Monitor) openSession(ctx context.Context) error {
 	session := &m.sessions.Monitoring
 	if session.Conn != nil && !m.sessions.IsUsualLogin(session.Conn) {
 		session.Drop()
 	}
-	if session.Conn == nil || session.Conn.IsClosed() {
-		c, err := m.sessions.Connect(ctx, host.KeepOnCancel, limitLockWaits)
-		if err != nil {
-			return Observation{}, err
-		}
-		session.Conn = c
-		m.auditor.OnNewSession()
-		if _, err := listCatalogLocks(ctx, c); err != nil { // The query must be prepared while no catalog is locked.
-			return Observation{}, err
-		}
+	if session.Conn != nil && !session.Conn.IsClosed() {
+		return pgxutil.SuspendLogging(ctx, session.Conn)
 	}
-	if err := pgxutil.SuspendLogging(ctx, session.Conn); err != nil {
-		return Observation{}, err
+	c, err := m.sessions.Connect(ctx, host.KeepOnCancel, limitLockWaits)
+	if err != nil {
+		return err
 	}
+	session.Conn = c
+	m.auditor.OnNewSession()
+	m.resting = restingState{}
+	if err := pgxutil.SuspendLogging(ctx, c); err != nil {
+		return err
+	}
+	if _, err := listCatalogLocks(ctx, c); err != nil { // These queries must be prepared while no catalog is locked.
+		return err
+	}
+	return c.QueryRow(ctx, pulseSQL).Scan(nil)
+}
+
+func (m *Monitor) query(ctx context.Context) (Observation, error) {
+	session := &m.sessions.Monitoring
 	var o Observation
 	var r observedRow
 	err := session.Conn.QueryRow(ctx, observeSQL).Scan(
@@ -260,12 +276,12 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 		&o.Timeline, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &o.Version,
 		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots, &o.OldestPrepared,
-		&o.OldestWaitingCommit, &o.InsertLSN, &r.isBlocked, &r.loadedAt, &o.maxSenders, &o.maxConnections,
+		&o.OldestWaitingCommit, &o.InsertLSN, &o.isBlocked, &r.loadedAt, &o.maxSenders, &o.maxConnections,
 		&o.SnapshotXmax)
 	if err != nil {
 		return o, err
 	}
-	if r.isBlocked { // These sessions read more catalogs than a login does.
+	if o.isBlocked { // These sessions read more catalogs than a login does.
 		go m.logins.inspect(context.WithoutCancel(ctx), m.logins.handleCatalogLocks)
 	}
 	o.Findings, err = m.auditor.Audit(ctx, session.Conn, r.loadedAt, o.InRecovery, o.Conninfo != "")

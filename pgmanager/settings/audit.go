@@ -116,6 +116,20 @@ func (a *Auditor) Audit(
 	if err := a.readCatalogs(ctx, conn, loadedAt, inRecovery, hasUpstream); err != nil && !host.IsLockTimeout(err) {
 		return Findings{}, err
 	}
+	return a.LastFindings(inRecovery), nil
+}
+
+// SkipPoll replaces Audit for a server that has not changed since the last poll. It returns false if Audit is due.
+func (a *Auditor) SkipPoll() bool {
+	if a.polls%auditEvery == 0 || a.hasChanged || a.Applier.reloaded.Load() || a.Startup.startUnconfirmed.Load() {
+		return false
+	}
+	a.polls++
+	return true
+}
+
+// LastFindings returns the results of the latest check without a query.
+func (a *Auditor) LastFindings(inRecovery bool) Findings {
 	found := a.last
 	found.ReadOnly.ServerWide = !inRecovery && *cmp.Or(a.sources.readOnlyForAllRoles, &a.readOnly.isOn)
 	found.Stale, found.SyncResets = a.Applier.reloaded.Load(), a.Applier.syncResets.Load()
@@ -129,7 +143,7 @@ func (a *Auditor) Audit(
 		found.Conditions.Add(report.lockout)
 		found.Rules = report.rules
 	}
-	return found, nil
+	return found
 }
 
 // readCatalogs reads the sources, and checks the settings if that is due.

@@ -103,7 +103,7 @@ func (ob *Observer) Local() (decide.Local, error) {
 // Observe queries the running server for its role, WAL positions, walsenders, slots and effective configuration.
 func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observation {
 	ob.pg.Access.SetDatabases(t.Databases)
-	o := ob.pg.Monitor.Observe(ctx)
+	o := ob.pg.Monitor.ObserveChanges(ctx)
 	ob.conf.runningVersion.Store(int64(o.Version))
 	setAside := ob.pg.Data.ListSetAsidePaths()
 	out := agent.Observation{
