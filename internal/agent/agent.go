@@ -57,6 +57,8 @@ type Config struct {
 	CheckDisks func(writes bool) []fsm.Disk
 	// ProbeAsClient uses one database of a primary as an application would. If it is nil, no client probe runs.
 	ProbeAsClient health.ClientProbeFunc
+	// ReadFaultSigns is the field of health.ClientProber with this name.
+	ReadFaultSigns func(context.Context) string
 	// AwaitReadersLeft waits until the proxies have moved their sessions away from this standby. It may be nil.
 	AwaitReadersLeft func(context.Context)
 
@@ -160,6 +162,8 @@ func New(cfg Config) *Agent {
 	}
 	renewer.clients = health.NewClientProber(
 		cfg.ProbeAsClient, e.commitsMayHang.Load, renewer.urgentReport.Notify, cfg.Log)
+	renewer.clients.ReadFaultSigns = cfg.ReadFaultSigns
+	renewer.clients.OnFaultSign = checker.RequestProbe
 	checker.SeemsReady = func(postmaster int) bool {
 		return cfg.IsAwaitingClients != nil && renewer.clients.Result().Failure.IsZero() &&
 			cfg.IsAwaitingClients(postmaster)
@@ -298,7 +302,14 @@ func (a *Agent) StateChanged(prev, next *fsm.State) {
 		a.renewer.stateChanged.Notify()
 		a.reads.wake.Notify()
 		a.changes.Notify()
+		a.RequestProbes("")
 	}
+}
+
+// RequestProbes makes the agent test soon whether clients can log in, also to the given database. It never blocks.
+func (a *Agent) RequestProbes(database string) {
+	a.health.RequestProbe()
+	a.clients.RequestProbes(database)
 }
 
 // RequestReport makes the agent observe its server, and send the report without waiting for the next keepalive. It

@@ -251,7 +251,7 @@ func (n *node) wireServices() {
 	n.member.HandleCalls()
 	n.site.HandleCalls()
 	n.http.HandleCalls()
-	routing.HandleCalls(e, n.pg, n.proxy, n.agent.Fault, n.agent.IsSuspended)
+	routing.HandleCalls(e, n.pg, n.proxy, n.agent.Fault, n.agent.IsSuspended, n.agent.RequestProbes)
 	switchover.HandleCalls(e.Router, n.pg, n.postgres.Slots.RequestCopies)
 	admin.DrainClients.Handle(e.Router, func(ctx context.Context, none rpc.None) (rpc.None, error) {
 		n.newHandover().DrainClients(ctx)
@@ -422,8 +422,8 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		TerminateConsumers: n.pg.Host.Postmaster.TerminateWALSendersByPID,
 		RepairRoles:        n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.CheckDisks,
 		ProbeAsClient: pg.Observer.ProbeAsClient, ReadActivity: n.pg.Monitor.ReadActivity,
-		IsAwaitingClients: n.pg.Host.IsWaitingForEvents,
-		Rebuilder:         shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
+		IsAwaitingClients: n.pg.Host.IsWaitingForEvents, ReadFaultSigns: n.pg.ClientProbe.ReadFaultSigns,
+		Rebuilder: shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
 		Promoter: &citusjob.AddressInvalidator{
 			Promoter: pg.Promoter, Self: e.Self.NodeID, State: e.State, PG: n.pg,
 		},

@@ -47,6 +47,7 @@ func (v *clientConn) attach(try func(s *assignment, waitDeadline time.Time) erro
 			if err == nil {
 				return s, nil
 			}
+			v.requestProbe(s)
 			s.release()
 			if v.ctx.Err() != nil || errors.Is(err, errClient) || errors.Is(err, errIsCancel) {
 				return nil, err

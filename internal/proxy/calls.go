@@ -66,7 +66,7 @@ type BackendQuestion struct {
 	Group        fsm.GroupID      `json:"group"`
 	PID          uint32           `json:"pid"`
 	MayBeStandby bool             `json:"may_be_standby,omitempty"` // The client uses the port for readers.
-	Database     []byte           `json:"database,omitempty"`       // for AskSecondPhase
+	Database     []byte           `json:"database,omitempty"`       // for AskSecondPhase and AskForProbe
 	// Participant directs AskReplicated to the primary of that group, instead of the backend's node.
 	Participant *fsm.GroupID `json:"participant,omitempty"`
 	// Timeout is how long the proxy will wait for the answer.

@@ -48,6 +48,8 @@ type listener struct {
 	watchers    limit.Conns     // the connections on which gateways get the status
 	isAccepting atomic.Bool
 
+	requestProbe func(server fsm.NodeID, database string) // see Config.RequestProbe
+
 	moveSource  MoveSource
 	holds       *holds
 	handoffs    *session.Hold
@@ -239,6 +241,7 @@ func (v *clientConn) passThrough() error {
 	}
 	defer s.release()
 	s.markAsPassingThrough(v.clientAddr, server)
+	v.requestProbe(s) // The proxy cannot see whether this login succeeds.
 	v.l.count.active.Add(1)
 	defer v.l.count.active.Add(-1)
 	err = relaySession(s.ctx, v.client, server, &v.l.count.toServer, &v.l.count.toClient)
@@ -247,6 +250,15 @@ func (v *clientConn) passThrough() error {
 	}
 	CloseGracefully(v.client, server)
 	return err
+}
+
+// requestProbe asks a server's agent to find out whether clients can log in.
+func (v *clientConn) requestProbe(s *assignment) {
+	var startup startupParameters
+	if v.packet.packetKind == wantSession {
+		startup, _ = parseStartup(v.packet.raw) // The database may be unknown.
+	}
+	v.l.requestProbe(s.Node, startup.database)
 }
 
 // readNextPacket reads the client's next startup packet into v.packet, within StartupTimeout.

@@ -105,6 +105,7 @@ func (c *movableConn) run() (err error) {
 	err = c.logIn(server)
 	defer c.credential.Clear()
 	if err != nil && !errors.Is(err, login.ErrOtherMethod) {
+		c.requestProbe(c.assigned)
 		return c.reportLoginFailure(err)
 	}
 	// A session that cannot move relays the rest of another method's login.
@@ -151,6 +152,7 @@ func (c *movableConn) relay(server *login.Server, canMove bool) error {
 	status := c.session.Status()
 	if status.LoginFailure != nil {
 		c.logRefusal(status.LoginFailure)
+		c.requestProbe(c.assigned)
 	}
 	if status.HasFailedToMove {
 		c.l.holds.recordEnded(c.assigned.Group, UnmovableSession{c.describe(status), string(status.Obstacle)})

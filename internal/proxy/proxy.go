@@ -114,6 +114,9 @@ type Config struct {
 	Source     Source
 	MoveSource MoveSource
 	Log        *slog.Logger
+	// RequestProbe is called when a login to a server has failed, or may fail unseen. The database is empty if it is
+	// unknown. The function may be nil, and must not block.
+	RequestProbe func(server fsm.NodeID, database string)
 	// Dial connects to a server, and must return a *net.TCPConn. The default remembers the addresses of names.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
@@ -135,6 +138,9 @@ func New(cfg Config) (*Proxy, error) {
 		cfg.Dial = func(ctx context.Context, _, address string) (net.Conn, error) {
 			return names.Dial(ctx, net.Dialer{}, address)
 		}
+	}
+	if cfg.RequestProbe == nil {
+		cfg.RequestProbe = func(fsm.NodeID, string) {}
 	}
 	p := &Proxy{cfg: cfg, names: names}
 	var stopping context.Context
@@ -191,7 +197,7 @@ func openListener(c Listener, cfg Config, listen func() (net.Listener, error)) (
 		return nil, err
 	}
 	return &listener{
-		Listener: c, tcp: l.(*net.TCPListener), source: cfg.Source, dialer: cfg.Dial,
+		Listener: c, tcp: l.(*net.TCPListener), source: cfg.Source, dialer: cfg.Dial, requestProbe: cfg.RequestProbe,
 		log: cfg.Log.With("listener", string(c.Kind)), balancer: newBalancer(),
 		clients: newClientCounter(c.MaxPerClient), moveSource: cfg.MoveSource, holds: newHolds(c.CustomParameters),
 	}, nil

@@ -20,6 +20,10 @@ import (
 // idleWindow covers every check that a node repeats more often than once a minute.
 const idleWindow = 21 * time.Second
 
+// maxSessionsInWindow limits the logins to a primary without Citus while its databases take their turns after a change:
+// those of the client probe, of the health check, and of the test itself.
+const maxSessionsInWindow int64 = 4 + 2 + 1
+
 // footprint is what a server has accumulated so far.
 type footprint struct {
 	WAL, TransactionIDs, Sessions int64
@@ -92,12 +96,12 @@ func TestIdleClusterWritesNothing(t *testing.T) {
 	c.Join(0, "n2")
 	c.WaitHealthy()
 	mustRun(t, n1, "config", "set", "-p", "log_statement=all", "-p", "archive_timeout=2s", "--yes")
-	withOne := measureIdleSessions(c, n1)
+	measureIdleSessions(c, n1)
 	if !full.Enabled() {
 		return
 	}
 	listDatabases(c, 30)
-	require.LessOrEqual(t, measureIdleSessions(c, n1), withOne+3)
+	require.LessOrEqual(t, measureIdleSessions(c, n1), maxSessionsInWindow)
 
 	n1.Exec("postgres", "ALTER ROLE matriarch_probe CONNECTION LIMIT 7")
 	c.Eventually("the repair is logged", func() error {
@@ -127,10 +131,11 @@ func TestIdleCitusClusterWritesNothing(t *testing.T) {
 	}
 	c1.Exec(cluster.Database, "CREATE TABLE facts (id int)", "SELECT create_distributed_table('facts', 'id')",
 		"INSERT INTO facts SELECT generate_series(1, 100)")
-	withOne := measureIdleSessions(c, c1, w1)
+	measureIdleSessions(c, c1, w1)
 	listDatabases(c, 30)
 	waitMetadataInSync(c, c1)
-	require.LessOrEqual(t, measureIdleSessions(c, c1, w1), withOne+8)
+	const throughCitus = 4 + 8 // The coordinator's probes reach the worker, and Citus' versions are read.
+	require.LessOrEqual(t, measureIdleSessions(c, c1, w1), 2*maxSessionsInWindow+throughCitus)
 }
 
 // TestIdleCitusClusterNeedsNoRestorePoint checks that a restore to the present has every commit, although no further

@@ -3,15 +3,14 @@ package forecast
 import (
 	"context"
 	_ "embed"
-	"fmt"
 	"sync"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"matriarch/fsm"
 	"matriarch/internal/util/jobwatch"
-	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/host"
 )
 
 const (
@@ -27,16 +26,12 @@ var sampleSQL string
 
 // Measure takes a sample of a running primary or standby. It needs no transaction ID, and may block if a disk hangs.
 func Measure(ctx context.Context, pg *pgmanager.Instance) (s Sample, err error) {
-	// A promotion may be waiting for the cached session, so the query gets a session of its own.
-	c, err := pg.Sessions.Connect(ctx, host.Quiet)
-	if err != nil {
-		return s, err
-	}
-	defer pgxutil.Close(c)
 	x, m := &s.Transactions, &s.Multixacts
-	if err := c.QueryRow(ctx, sampleSQL).Scan(&x.Database, &x.Age, &x.FreezeMaxAge, &m.Database, &m.Age,
-		&m.FreezeMaxAge, &s.Blocker.Kind, &s.Blocker.Name, &s.OldSlots, &s.SlotWALLimit); err != nil {
-		return s, fmt.Errorf("could not query the age of transaction IDs: %w", err)
+	if err := pg.Sessions.WithQuietConn(ctx, "query the age of transaction IDs", func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, sampleSQL).Scan(&x.Database, &x.Age, &x.FreezeMaxAge, &m.Database, &m.Age,
+			&m.FreezeMaxAge, &s.Blocker.Kind, &s.Blocker.Name, &s.OldSlots, &s.SlotWALLimit)
+	}); err != nil {
+		return s, err
 	}
 	s.FreeBytes = -1
 	if disks := pg.Data.Disks(); len(disks) > 0 && disks[len(disks)-1].Errno == "" { // The last disk has pg_wal.

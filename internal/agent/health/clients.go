@@ -18,6 +18,8 @@ import (
 const (
 	// clientProbeInterval is the time between the starts of two successful rounds.
 	clientProbeInterval = 6 * time.Second
+	// idleLoginInterval is the time between two logins of either probe while nothing suggests a fault.
+	idleLoginInterval = time.Minute
 	// clientProbeTimeout is how long the probe of one database may take before it counts as failed.
 	clientProbeTimeout = 4 * time.Second
 	// maxSuccessAge is for how long a successful probe counts as proof.
@@ -46,6 +48,11 @@ type ClientProbeFunc func(
 
 // ClientProber proves repeatedly that ordinary clients can use the local primary.
 type ClientProber struct {
+	// ReadFaultSigns returns a text that changes or is empty when clients may have begun to fail. If the function is
+	// nil, every round logs in. OnFaultSign is called after each such sign. Both must be set before Run.
+	ReadFaultSigns func(context.Context) string
+	OnFaultSign    func()
+
 	probe          ClientProbeFunc
 	commitsMayHang func() bool
 	onChange       func()
@@ -57,6 +64,9 @@ type ClientProber struct {
 	result   fsm.ClientProbe
 	resultAt time.Time
 	faults   []fsm.ProbeFailure // of the databases that fail while another one works, by name
+
+	isRequested bool   // by RequestProbes, since the last round
+	suspect     string // the managed database of the last request that has named one
 }
 
 // NewClientProber returns a prober without a target. Its probes commit only while commitsMayHang returns true. The
@@ -78,6 +88,25 @@ func (p *ClientProber) SetTarget(t ClientTarget) {
 		p.faults = nil
 		p.targetChanged.Notify()
 	}
+}
+
+// RequestProbes makes the next rounds probe all databases. The very next one includes the given database, if that is
+// managed. RequestProbes never blocks.
+func (p *ClientProber) RequestProbes(database string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.isRequested = true
+	if slices.Contains(p.target.Databases, database) {
+		p.suspect = database
+	}
+}
+
+func (p *ClientProber) takeRequest() (suspect string, isRequested bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	suspect, isRequested = p.suspect, p.isRequested
+	p.suspect, p.isRequested = "", false
+	return suspect, isRequested
 }
 
 // Result returns the latest result. It returns the zero value if there is none, or if the last success is too old.

@@ -29,6 +29,7 @@ type clientFixture struct {
 	t      *testing.T
 	probe  atomic.Pointer[fakeProbe] // If it is nil, probes succeed.
 	probes atomic.Int32
+	signs  atomic.Value // the string that ReadFaultSigns returns; at first empty
 }
 
 func withClientProber(t *testing.T, body func(*clientFixture)) {
@@ -43,6 +44,9 @@ func withClientProber(t *testing.T, body func(*clientFixture)) {
 				}
 				return fsm.ProbeFailure{}
 			}, func() bool { return false }, func() {}, slog.New(slog.DiscardHandler))
+		f.signs.Store("")
+		f.ReadFaultSigns = func(context.Context) string { return f.signs.Load().(string) }
+		f.OnFaultSign = func() {}
 		go f.Run(t.Context())
 		f.expectAfter(time.Minute, fsm.ClientProbe{})
 		f.SetTarget(firstTarget)
@@ -132,6 +136,35 @@ func TestProbesDoNotGrowWithDatabases(t *testing.T) {
 			require.EqualValues(t, 10, f.probes.Load()-before, "%d databases", count)
 		})
 	}
+}
+
+func TestLoginsFollowSignsOfAFault(t *testing.T) {
+	withClientProber(t, func(f *clientFixture) {
+		countLogins := func(d time.Duration) int {
+			before := f.probes.Load()
+			f.expectSuccessFor(d)
+			return int(f.probes.Load() - before)
+		}
+		f.signs.Store("calm")
+		f.setDatabases(5)
+		f.expectAfter(time.Minute, probeSuccess)
+		require.Equal(t, 10, countLogins(10*idleLoginInterval))
+		f.signs.Store("reloaded")
+		require.Equal(t, 5, countLogins(idleLoginInterval), "each database has one turn")
+	})
+}
+
+func TestFaultThatAClientHasMetShowsInTime(t *testing.T) {
+	withClientProber(t, func(f *clientFixture) {
+		f.signs.Store("calm")
+		f.setDatabases(300)
+		f.expectSuccessFor(time.Hour)
+		f.failWith(fsm.ProbeFailure{Database: "db200", Step: fsm.ProbeLogin, Error: "closed"})
+		f.RequestProbes("db200")
+		f.RequestProbes("unmanaged")
+		f.expectSuccessFor(clientProbeInterval)
+		require.Equal(t, []string{"db200"}, f.listFailing())
+	})
 }
 
 // TestFaultOfAllDatabasesShowsInTime begins each fault just after a success, which is the worst moment.

@@ -18,8 +18,8 @@ const (
 	// A standby is checked less often than a primary, because its health does not matter until the next election.
 	primaryProbeInterval = 2 * time.Second
 	standbyProbeInterval = 5 * time.Second
-	// calmProbeInterval is the time between two test sessions while nothing suggests a fault. A new session costs ten
-	// milliseconds of CPU time, and the other checks far less.
+	// calmProbeInterval is the time between two requested test sessions while the server seems ready. A new session
+	// costs ten milliseconds of CPU time, and the other checks far less.
 	calmProbeInterval = 10 * time.Second
 	// recheckInterval applies while the latest results contradict the reported health.
 	recheckInterval = 500 * time.Millisecond
@@ -67,6 +67,8 @@ type Checker struct {
 	// OnChange is called when the server becomes unhealthy or healthy, or the cause changes.
 	OnChange func()
 	Log      *slog.Logger
+
+	isProbeRequested atomic.Bool
 
 	published atomic.Pointer[fsm.Condition]
 	slowAt    atomic.Pointer[time.Time] // when the disk was last found to be slow
@@ -161,14 +163,22 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 		}
 	}
 	mayHang := c.CommitsMayHang()
-	if now.Sub(c.provedAt) < calmProbeInterval && !mayHang && c.SeemsReady(c.target.postmaster) {
+	interval := idleLoginInterval
+	if c.isProbeRequested.Load() {
+		interval = calmProbeInterval
+	}
+	if now.Sub(c.provedAt) < interval && !mayHang && c.SeemsReady(c.target.postmaster) {
 		return
 	}
+	c.isProbeRequested.Store(false)
 	ctx, cancel := context.WithCancel(ctx)
 	p := &probe{began: now, cancel: cancel}
 	c.probes, c.provedAt = append(c.probes, p), time.Time{}
 	go c.runProbe(ctx, p, c.target.isPrimary && mayHang)
 }
+
+// RequestProbe makes the checker open a test session soon, because logins may have begun to fail. It never blocks.
+func (c *Checker) RequestProbe() { c.isProbeRequested.Store(true) }
 
 func (c *Checker) runProbe(ctx context.Context, p *probe, flushesWAL bool) {
 	p.result = c.Probe(ctx, flushesWAL, func() { p.connectedAt.Store(new(time.Now())) })

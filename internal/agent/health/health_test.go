@@ -204,8 +204,13 @@ func TestWALIsWrittenOnlyIfCommitsMayHang(t *testing.T) {
 func TestCalmServerGetsFewSessionsButIsWatchedAsClosely(t *testing.T) {
 	withChecker(t, true, func(f *fixture) {
 		f.seemsReady.Store(true)
-		time.Sleep(10*calmProbeInterval + time.Millisecond)
+		time.Sleep(10*idleLoginInterval + time.Millisecond)
 		require.EqualValues(t, 11, f.probes.Load())
+		for range 10 * calmProbeInterval / time.Second {
+			f.RequestProbe()
+			time.Sleep(time.Second)
+		}
+		require.EqualValues(t, 21, f.probes.Load())
 		f.seemsReady.Store(false)
 		f.delayProbes(time.Hour)
 		f.expectFault(fsm.FaultWALHangs, 5*time.Second, 5*time.Second+primaryProbeInterval+recheckInterval)

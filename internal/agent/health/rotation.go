@@ -38,6 +38,10 @@ type rotation struct {
 	faults    []fsm.ProbeFailure       // of single databases; the one that was probed longest ago comes first
 	running   map[string]*runningProbe // by database
 
+	signs      string    // the last result of ClientProber.ReadFaultSigns
+	loginsLeft int       // the rounds until every database has had its turn since the last sign of a fault
+	loggedInAt time.Time // when the last round with a login began
+
 	// These fields are zero unless every probe since the last success has failed.
 	failingSince time.Time
 	failures     map[string]fsm.ProbeFailure // the latest one of each database
@@ -63,10 +67,21 @@ func newRotation(prober *ClientProber, target ClientTarget) *rotation {
 
 func (r *rotation) run(ctx context.Context) {
 	for pause := time.Duration(0); poll.Sleep(ctx, pause); {
-		began, database := time.Now(), r.chooseNext()
-		switch {
+		began := time.Now()
+		suspect, isRequested := r.prober.takeRequest()
+		if !r.needsLogin(ctx, isRequested) {
+			r.prober.publish(r.target, fsm.ClientProbe{}, nil)
+			pause = clientProbeInterval - time.Since(began)
+			continue
+		}
+		r.loggedInAt = began
+		r.loginsLeft--
+		switch database := r.chooseNext(); {
 		case r.proveServerWith(ctx, database):
 			r.recheckFaults(ctx)
+			if suspect != database && slices.Contains(r.databases, suspect) {
+				r.checkDatabase(ctx, suspect)
+			}
 		case r.proveServerWithout(ctx, database):
 			r.checkDatabase(ctx, database) // The first failure may have been the server's.
 		default:
@@ -75,6 +90,21 @@ func (r *rotation) run(ctx context.Context) {
 		}
 		pause = clientProbeInterval - time.Since(began)
 	}
+}
+
+// needsLogin reports whether this round must probe a database. After each sign of a fault, all databases have a turn.
+func (r *rotation) needsLogin(ctx context.Context, isRequested bool) bool {
+	if r.prober.ReadFaultSigns == nil || r.loggedInAt.IsZero() || len(r.failures) > 0 {
+		r.signs = ""
+		return true
+	}
+	signs := r.prober.ReadFaultSigns(ctx)
+	if signs == "" || signs != r.signs || isRequested || r.prober.commitsMayHang() {
+		r.loginsLeft = len(r.databases)
+		r.prober.OnFaultSign()
+	}
+	r.signs = signs
+	return r.loginsLeft > 0 || len(r.faults) > 0 || time.Since(r.loggedInAt) >= idleLoginInterval
 }
 
 // chooseNext returns the next database. It skips those that are known to fail, unless none works.

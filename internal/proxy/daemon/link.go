@@ -15,7 +15,7 @@ import (
 // These limits protect the agent, because the proxy process is exposed to unauthenticated clients.
 const (
 	maxMessageSize = 8 << 20 // Routes may contain 4 MB of revocation lists.
-	maxHandlers    = 128
+	maxHandlers    = 144
 	writeTimeout   = 5 * time.Second
 )
 

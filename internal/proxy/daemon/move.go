@@ -8,13 +8,15 @@ import (
 	"sync"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/access"
 	"matriarch/internal/proxy/login"
+	"matriarch/internal/proxy/session"
 	"matriarch/internal/util/poll"
 )
 
-// These constants limit the requests that clients can cause. The four kinds of requests and the five kinds of
+// These constants limit the requests that clients can cause. The four kinds of requests and the six kinds of
 // questions together stay below maxHandlers, so they cannot delay the other messages on the link.
 const (
 	maxClientRequests   = 8  // of each kind
@@ -77,6 +79,21 @@ func (s *server) BroadcastCancel(ctx context.Context, key []byte) bool {
 	defer release()
 	isFound, _ := broadcastCancel.call(ctx, s.agent.Load(), key) // The caller falls back to the servers.
 	return isFound
+}
+
+// requestProbe asks a server's agent to test its logins, at most once a second.
+func (s *server) requestProbe(node fsm.NodeID, database string) {
+	if _, isRecent := s.probeRequests.LoadOrStore(node, none{}); isRecent {
+		return
+	}
+	go func() {
+		defer s.probeRequests.Delete(node)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second) //nolint:forbidigo // no caller
+		defer cancel()
+		q := proxy.BackendQuestion{Question: session.AskForProbe, Node: node, Database: []byte(database)}
+		s.AskAboutBackend(ctx, q)
+		<-ctx.Done()
+	}()
 }
 
 // AskAboutBackend needs a context with a deadline, at which the agent gives up too.

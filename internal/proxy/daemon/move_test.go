@@ -71,3 +71,33 @@ func TestUnreachableNodeLeavesRoomForOtherQuestions(t *testing.T) {
 		require.NoError(t, err)
 	})
 }
+
+// questionRecorder passes on the questions that it gets.
+type questionRecorder struct {
+	Agent
+	questions chan proxy.BackendQuestion
+}
+
+func (r questionRecorder) AskAboutBackend(_ context.Context, q proxy.BackendQuestion) (proxy.BackendReply, error) {
+	r.questions <- q
+	return proxy.BackendReply{}, nil
+}
+
+func TestFailedLoginsRequestOneProbeASecond(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		agentSide, proxySide := net.Pipe()
+		recorder, s := questionRecorder{questions: make(chan proxy.BackendQuestion, 100)}, &server{}
+		go newLink(agentSide).serve(t.Context(), (&Supervisor{agent: recorder}).buildHandlers(&process{}))
+		s.agent.Store(newLink(proxySide))
+		go s.agent.Load().serve(t.Context(), nil)
+		for range 10 {
+			s.requestProbe("n1", "app")
+			time.Sleep(300 * time.Millisecond)
+		}
+		time.Sleep(time.Second)
+		require.Len(t, recorder.questions, 3)
+		q := <-recorder.questions
+		require.Equal(t, session.AskForProbe, q.Question)
+		require.Equal(t, "app", string(q.Database))
+	})
+}

@@ -37,6 +37,8 @@ type server struct {
 	proxy *proxy.Proxy
 	slots limit.Semaphores
 	agent atomic.Pointer[link] // nil while no agent is connected
+	// probeRequests has the nodes that were asked for a probe within the last second.
+	probeRequests sync.Map
 
 	mu           sync.Mutex
 	config       Config
@@ -84,7 +86,7 @@ func Serve(ctx context.Context, stdin io.Reader, newLogger func(Config) (*slog.L
 		s.ports = append(s.ports, os.NewFile(uintptr(controlFD+1+i), "proxy port"))
 	}
 	s.proxy, err = proxy.New(proxy.Config{
-		Listeners: s.config.Listeners, Ports: s.ports, Source: s, MoveSource: s, Log: log,
+		Listeners: s.config.Listeners, Ports: s.ports, Source: s, MoveSource: s, Log: log, RequestProbe: s.requestProbe,
 	})
 	if err != nil {
 		return err

@@ -46,7 +46,7 @@ func TestCanCommit(t *testing.T) {
 
 func TestSuspendedPrimaryIsNotConfirmed(t *testing.T) {
 	e := &env.Env{Router: rpc.NewRouter("c1", transport.NewRPCServer(nil), nil)}
-	HandleCalls(e, &pgmanager.Instance{}, nil, nil, func() bool { return true })
+	HandleCalls(e, &pgmanager.Instance{}, nil, nil, func() bool { return true }, nil)
 	isConfirmed, err := proxy.CanCommit.Send(t.Context(), e.Router, fsm.Node{ID: "c1"}, currentEpoch)
 	require.NoError(t, err)
 	require.False(t, isConfirmed)

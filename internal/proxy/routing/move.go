@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/daemon"
 	"matriarch/internal/proxy/login"
+	"matriarch/internal/proxy/session"
 	"matriarch/internal/util/limit"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -59,7 +60,10 @@ func (a proxyAgent) BroadcastCancel(ctx context.Context, key []byte) (bool, erro
 
 // HandleCalls registers the RPCs of the proxies. The proxy p is nil on a node that has none. The function fault returns
 // the result of the local health check, and isSuspended whether the local primary is suspended.
-func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy, fault func() fsm.Condition, isSuspended func() bool) {
+func HandleCalls(
+	e *env.Env, pg *pgmanager.Instance, p *Proxy, fault func() fsm.Condition, isSuspended func() bool,
+	requestProbes func(database string),
+) {
 	if p != nil {
 		p.targets.withdrawal.isUnhealthy = func(id fsm.NodeID) bool {
 			code := fault().Code
@@ -78,6 +82,10 @@ func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy, fault func() fsm.
 	commits := pgmanager.NewCommits(pg.Sessions)
 	proxy.AskAboutBackend.Handle(e.Router,
 		func(ctx context.Context, q proxy.BackendQuestion) (proxy.BackendReply, error) {
+			if q.Question == session.AskForProbe {
+				requestProbes(string(q.Database))
+				return newReply(session.IsConfirmed), nil
+			}
 			return answerAboutBackend(ctx, commits, q)
 		})
 	proxy.ReadAccessPolicy.Handle(e.Router, (&policyReader{pg: pg}).read)

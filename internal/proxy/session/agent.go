@@ -21,6 +21,8 @@ const (
 	AskSecondPhase Question = "second_phase"
 	// AskCompleted extends AskReplicated to all groups, where no prepared transaction of the backend may be left.
 	AskCompleted Question = "completed"
+	// AskForProbe concerns no backend. It is answered with IsConfirmed, and makes the agent test its server's logins.
+	AskForProbe Question = "probe"
 )
 
 // Answer is the result of a Question.
