@@ -27,12 +27,13 @@ const (
 	KindRaft   Kind = "raft"
 	KindRPC    Kind = "rpc"
 	KindGossip Kind = "gossip"
+	KindWatch  Kind = "watch" // carries no data; see Dialer.Watch
 	KindJoin   Kind = "join"
 	KindUser   Kind = "user"
 )
 
 // Kinds returns all protocols that the peer port serves.
-func Kinds() []Kind { return []Kind{KindRaft, KindRPC, KindGossip, KindJoin, KindUser} }
+func Kinds() []Kind { return []Kind{KindRaft, KindRPC, KindGossip, KindWatch, KindJoin, KindUser} }
 
 const (
 	alpnJoin = "matriarch/join/1"
@@ -132,7 +133,7 @@ func (a *admission) selectTLSConfig(hello *tls.ClientHelloInfo) (*tls.Config, er
 			}
 			return c, nil
 		}
-		for _, k := range []Kind{KindRaft, KindRPC, KindGossip} {
+		for _, k := range []Kind{KindRaft, KindRPC, KindGossip, KindWatch} {
 			if offer == alpn(k, m.self.ClusterID, inc) {
 				a.kind = k
 				c.NextProtos = []string{offer}

@@ -299,6 +299,12 @@ func (m *Mux) admit(c *conn, k Kind) error {
 // deliver hands c to the listener for protocol k, and closes c if the listener does not accept it in time. The wait
 // delays no other connection.
 func (m *Mux) deliver(c *conn, k Kind) {
+	if k == KindWatch {
+		_, _ = c.Read(make([]byte, 1)) // This waits until the connection ends.
+		c.raw.Close()
+		c.Close()
+		return
+	}
 	l := m.kinds[k]
 	select {
 	case l.conns <- c:

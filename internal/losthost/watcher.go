@@ -2,7 +2,8 @@
 // PostgreSQL. Their transactions would otherwise hold locks until TCP gives up (design/clients.md#lost-hosts).
 //
 // A host is lost if its kernel answers no connection attempt for longer than the setting tolerated_silence. A refusal
-// is an answer, so a stopped agent, a busy server and a slow client do not count.
+// is an answer, so a stopped agent, a busy server and a slow client do not count. The attempts begin only when a
+// lasting connection to the node ends.
 package losthost
 
 import (
@@ -19,6 +20,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/poll"
+	"matriarch/transport"
 )
 
 const (
@@ -32,6 +34,8 @@ const (
 	// addressLifetime is how long the result of a DNS lookup is used while the host answers.
 	addressLifetime = 10 * time.Second
 	lookupTimeout   = time.Second
+	// watchProtocol is the protocol version from which all nodes accept a lasting connection.
+	watchProtocol = 4
 )
 
 // unreachableErrors mean that an attempt has not reached the host. Any other error is the host's refusal, or a local
@@ -40,11 +44,21 @@ var unreachableErrors = []error{
 	syscall.EHOSTUNREACH, syscall.ENETUNREACH, syscall.ETIMEDOUT, syscall.EADDRNOTAVAIL, syscall.EAFNOSUPPORT,
 }
 
+func isUnreachable(err error) bool {
+	return slices.ContainsFunc(unreachableErrors, func(e error) bool { return errors.Is(err, e) })
+}
+
 // Watcher checks the hosts of all other database nodes. All exported fields must be set.
 type Watcher struct {
 	Self  fsm.NodeID
 	State func() *fsm.State
 	Dial  func(ctx context.Context, address string) (net.Conn, error)
+	// Changes is notified when the result of State has changed.
+	Changes *poll.Broadcast
+	// Watch is transport.Dialer.Watch.
+	Watch func(ctx context.Context, address, nodeID string) (wasOpen bool, err error)
+	// OnChange is called when a host is lost or has returned.
+	OnChange func()
 	// Disconnect ends the local server's connections with a lost node, which listens on the given addresses. It is
 	// called again every few seconds while the node is lost. It must spare the sessions that began after lostAt,
 	// because their client is evidently alive.
@@ -64,33 +78,41 @@ func (w *Watcher) IsLost(id fsm.NodeID) bool {
 func (w *Watcher) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	return poll.Every(ctx, checkInterval, func() {
+	return w.Changes.Run(ctx, func() time.Duration {
 		for _, n := range w.State().Servers() {
 			if _, isWatched := w.lost.LoadOrStore(n.ID, false); !isWatched && n.ID != w.Self {
 				wg.Go(func() { w.watch(ctx, n.ID) })
 			}
 		}
+		return poll.UntilNotified
 	})
 }
 
 // watch checks one node's host until the node is removed or ctx ends.
 func (w *Watcher) watch(ctx context.Context, id fsm.NodeID) {
 	var addresses []netip.AddrPort
+	var resolvedFor [2]string
 	var resolvedAt, lostAt time.Time
-	for {
+	var silence time.Duration // for how long the host is already known to be silent
+	for ctx.Err() == nil {
 		s, wasLost := w.State(), w.IsLost(id)
 		n, isMember := s.Nodes[id]
 		if !isMember {
 			return
 		}
-		if wasLost || time.Since(resolvedAt) >= addressLifetime {
-			resolvedAt = time.Now()
+		hasMoved := resolvedFor != [2]string{n.Peer, n.Postgres}
+		if wasLost || hasMoved || silence == 0 && time.Since(resolvedAt) >= addressLifetime {
+			resolvedAt, resolvedFor = time.Now(), [2]string{n.Peer, n.Postgres}
 			if found := Resolve(ctx, n.Peer, n.Postgres); len(found) > 0 { // A failure of DNS is not one of the host.
 				addresses = found
 			}
 		}
-		isLost := len(addresses) > 0 && w.staysSilent(ctx, addresses, s.Cluster.Settings.ToleratedSilence())
+		isLost := len(addresses) > 0 && w.staysSilent(ctx, addresses, s.Cluster.Settings.ToleratedSilence()-silence)
+		silence = 0
 		w.lost.Store(id, isLost)
+		if isLost != wasLost {
+			w.OnChange()
+		}
 		if isLost {
 			if !wasLost {
 				lostAt = time.Now()
@@ -101,14 +123,28 @@ func (w *Watcher) watch(ctx context.Context, id fsm.NodeID) {
 			}
 			continue
 		}
-		interval := checkInterval
-		if n.Group != s.Nodes[w.Self].Group {
-			interval = max(interval, time.Duration(len(s.Nodes))*intervalPerNode)
-		}
-		if !poll.Tick(ctx, interval) {
-			return
+		silence = w.awaitReasonToCheck(ctx, s, n)
+	}
+}
+
+// awaitReasonToCheck waits until a host that has answered must be checked again. It returns for how long the host is
+// known to have been silent by then. Without a lasting connection, the checks are periodic.
+func (w *Watcher) awaitReasonToCheck(ctx context.Context, s *fsm.State, n fsm.Node) (silence time.Duration) {
+	interval, began := checkInterval, time.Now()
+	if n.Group != s.Nodes[w.Self].Group {
+		interval = max(interval, time.Duration(len(s.Nodes))*intervalPerNode)
+	}
+	// A large cluster would need too many connections, and TCP cannot measure a shorter silence.
+	mayWatch := interval == checkInterval && s.Cluster.Settings.ToleratedSilence() >= transport.WatchInterval
+	if mayWatch && s.Cluster.ActiveProtocol >= watchProtocol {
+		if wasOpen, err := w.Watch(ctx, n.Peer, string(n.ID)); wasOpen && isUnreachable(err) {
+			return transport.WatchInterval
 		}
 	}
+	if time.Since(began) < interval {
+		poll.Sleep(ctx, min(poll.UntilMultiple(interval), interval-time.Since(began)))
+	}
+	return 0
 }
 
 // staysSilent reports whether none of a host's addresses answers within the tolerated time. It tries them in turn, so
@@ -117,7 +153,7 @@ func (w *Watcher) watch(ctx context.Context, id fsm.NodeID) {
 func (w *Watcher) staysSilent(ctx context.Context, addresses []netip.AddrPort, tolerated time.Duration) bool {
 	ctx, endAttempts := context.WithCancel(ctx)
 	defer endAttempts()
-	for i := range int(tolerated/attemptInterval) + extraAttempts {
+	for i := range int(max(tolerated, 0)/attemptInterval) + extraAttempts {
 		go func() {
 			conn, err := w.Dial(ctx, addresses[i%len(addresses)].String())
 			// Unlike an orderly close, a reset does not wake the other agent. PostgreSQL would log it.
@@ -127,7 +163,7 @@ func (w *Watcher) staysSilent(ctx context.Context, addresses []netip.AddrPort, t
 			if err == nil {
 				_ = conn.Close()
 			}
-			if !slices.ContainsFunc(unreachableErrors, func(e error) bool { return errors.Is(err, e) }) {
+			if !isUnreachable(err) {
 				endAttempts()
 			}
 		}()

@@ -14,9 +14,29 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/poll"
+	"matriarch/transport"
 )
 
 func TestWatcher(t *testing.T) {
+	t.Run("with lasting connections", func(t *testing.T) { testWatcher(t, watchProtocol) })
+	t.Run("with older nodes", func(t *testing.T) { testWatcher(t, watchProtocol-1) })
+}
+
+// watchLikeTCP returns a Watcher.Watch whose keepalives get no answer while isDown is set.
+func watchLikeTCP(isDown *atomic.Bool) func(context.Context, string, string) (bool, error) {
+	return func(ctx context.Context, _, _ string) (bool, error) {
+		wasOpen := !isDown.Load()
+		for !isDown.Load() && ctx.Err() == nil {
+			poll.Sleep(ctx, transport.WatchInterval)
+		}
+		poll.Sleep(ctx, transport.WatchInterval)
+		return wasOpen, syscall.ETIMEDOUT
+	}
+}
+
+func testWatcher(t *testing.T, protocol int) {
+	t.Helper()
 	for name, tc := range map[string]struct {
 		outage, tolerated time.Duration
 		err               error  // the result of an attempt in the outage; nil drops the attempt
@@ -37,11 +57,16 @@ func TestWatcher(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := fsm.NewState()
 				s.Cluster.Settings.CustomSilence = tc.tolerated
+				s.Cluster.ActiveProtocol = protocol
 				s.Nodes["a"] = fsm.Node{ID: "a", Peer: "10.0.0.1:7400", Postgres: "10.0.0.1:5432"}
 				s.Nodes["b"] = fsm.Node{ID: "b", Peer: "10.0.0.2:7400", Postgres: "10.0.0.2:5432"}
 				var isDown, wasDisconnected atomic.Bool
 				w := &Watcher{Self: "a", State: func() *fsm.State { return s }, Log: slog.New(slog.DiscardHandler)}
+				w.Changes, w.OnChange = new(poll.Broadcast), func() {}
+				w.Watch = watchLikeTCP(&isDown)
+				var attempts atomic.Int32
 				w.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+					attempts.Add(1)
 					if !isDown.Load() || address == tc.spared {
 						conn, _ := net.Pipe()
 						return conn, nil
@@ -56,7 +81,8 @@ func TestWatcher(t *testing.T) {
 					return nil
 				}
 				go func() { _ = w.Run(t.Context()) }()
-				time.Sleep(time.Second + phase)
+				time.Sleep(time.Minute + phase)
+				require.Equal(t, protocol >= watchProtocol, attempts.Load() == 1, "an idle minute")
 				isDown.Store(true)
 				time.Sleep(tc.outage)
 				isLost := w.IsLost("b")

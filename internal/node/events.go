@@ -31,9 +31,7 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 	if n.leader != nil {
 		n.leader.StateChanged(prev, next)
 	}
-	if n.proxy != nil {
-		n.proxy.OnStateChange()
-	}
+	n.updateRoutes()
 	if n.disconnector != nil && fsm.StateChanged(prev, next) {
 		n.disconnector.OnPrimaryChange()
 	}
@@ -52,6 +50,12 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 		n.member.Refresh()
 	}
 	n.emitEvents(prev, next)
+}
+
+func (n *node) updateRoutes() {
+	if n.proxy != nil {
+		n.proxy.OnStateChange()
+	}
 }
 
 func (n *node) onStateConfirmed(answer lease.KeepaliveAnswer) {

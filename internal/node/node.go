@@ -180,7 +180,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 	n.disconnector = citusjob.NewDisconnector(e, n.pg)
 	n.hosts = &losthost.Watcher{
 		Self: e.Self.NodeID, State: e.State, Dial: e.Dialer.Network.Dial, Log: e.Log,
-		Disconnect: n.pg.Server.Disconnect,
+		Disconnect: n.pg.Server.Disconnect, Changes: &e.Changes, Watch: e.Dialer.Watch, OnChange: n.updateRoutes,
 	}
 	n.logRotator = &logs.Rotator{
 		StateDir: e.Config.StateDir, ServerLog: pgcfg.ServerLogFile, Server: n.pg.Host.Account, Log: e.Log,
