@@ -130,7 +130,7 @@ func New(cfg Config) *Agent {
 		self: cfg.Self, log: cfg.Log, clock: cfg.Clock,
 		wakeLoop: poll.NewSignal(), reportChanged: poll.NewSignal(),
 		control:  &controlPlane{Control: cfg.Control, self: cfg.Self, entryApplied: poll.NewSignal()},
-		sentinel: &sentinelMonitor{Sentinel: cfg.Sentinel},
+		sentinel: &sentinelMonitor{Sentinel: cfg.Sentinel, pingDue: poll.NewSignal()},
 		store:    localStore{cfg.Observer, cfg.Recorder},
 		pledge:   newPledgeGuard(),
 	}

@@ -18,12 +18,15 @@ import (
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/util/poll"
 )
 
 func epochN(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
 // fixture is one agent whose dependencies are fakes. The fakes record every call, in order.
 type fixture struct {
+	sentinelEvents poll.Signal
+
 	t     *testing.T
 	agent *Agent
 	began time.Time
@@ -109,7 +112,8 @@ func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(context.Background())
 		b := &fixture{
-			t: t, began: time.Now(), stop: stop, done: make(chan error, 1), state: startState(),
+			sentinelEvents: poll.NewSignal(),
+			t:              t, began: time.Now(), stop: stop, done: make(chan error, 1), state: startState(),
 			callTimes: map[string][]time.Duration{}, hooks: map[string]func(context.Context) error{},
 		}
 		prepare(b)
@@ -119,7 +123,7 @@ func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(
 			Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles,
 			TerminateConsumers: func(ctx context.Context, pids []int) error { return pg.call(ctx, "expel %v", pids) },
 			Probe:              pg.Probe, CheckDisks: pg.Disks,
-			Self: self, Control: fakeControl{b}, Peers: fakePeers{b}, Sentinel: &fakeSentinel{b, make(chan struct{})},
+			Self: self, Control: fakeControl{b}, Peers: fakePeers{b}, Sentinel: &fakeSentinel{b},
 			Clock: func() lease.Stamp { return lease.Stamp{Raw: time.Since(b.began), Boot: time.Since(b.began)} },
 			Log:   slog.New(slog.DiscardHandler), Hooks: noHooks{}, Advertised: b.advertised,
 		})
@@ -136,7 +140,11 @@ func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(
 func (b *fixture) update(f func()) {
 	synctest.Wait() // The agent must not see half of the change.
 	b.mu.Lock()
+	before := b.sentinel
 	f()
+	if b.sentinel.Primary != before.Primary || b.sentinel.Postmaster != before.Postmaster || b.sentinelGone {
+		b.sentinelEvents.Notify()
+	}
 	b.mu.Unlock()
 	b.agent.StateChanged(fsm.NewState(), b.state)
 }
@@ -473,7 +481,6 @@ func (p fakePostgres) EnsureRolesAndDatabases(ctx context.Context, _ Topology) e
 
 type fakeSentinel struct {
 	*fixture
-	events chan struct{}
 }
 
 var errSilent = errors.New("no answer")
@@ -522,6 +529,7 @@ func (s *fakeSentinel) Promote(ctx context.Context, e fsm.Epoch) error {
 		s.sentinel.Primary, s.sentinel.Epoch = true, e
 		s.obs.PG.InRecovery, s.obs.PG.Timeline = false, 3
 		s.mu.Unlock()
+		s.sentinelEvents.Notify()
 	}
 	return err
 }
@@ -553,9 +561,12 @@ func (s *fakeSentinel) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
 }
 
 func (s *fakeSentinel) SetDeadline(ctx context.Context, e fsm.Epoch, _ lease.Stamp) error {
+	if _, err := s.Ping(ctx); err != nil {
+		return err
+	}
 	return s.call(ctx, "deadline %s", e)
 }
-func (s *fakeSentinel) Events() <-chan struct{} { return s.events }
+func (s *fakeSentinel) Events() <-chan struct{} { return s.sentinelEvents }
 func (s *fakeSentinel) KillAndReplace(ctx context.Context) error {
 	err := s.call(ctx, "reset")
 	s.mu.Lock()

@@ -151,6 +151,8 @@ func (a *Agent) observeServer(ctx context.Context, s *fsm.State, leaseDependsOnI
 	a.commitsMayHang.Store(showsStall(previous, a.observed) || hasUnhealthySyncStandby(s, a.control.group(s)))
 	if a.observed.PG.Reachable {
 		a.starter.onServerReachable()
+	} else if previous.PG.Reachable {
+		a.sentinel.pingDue.Notify() // The sentinel sends no event while a child outlives the postmaster.
 	}
 }
 

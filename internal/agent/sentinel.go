@@ -7,18 +7,26 @@ import (
 	"sync"
 	"time"
 
+	"matriarch/consensus/lease"
+	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/util/poll"
 )
 
 const (
 	pingInterval = time.Second
-	pingTimeout  = 2 * time.Second
+	// calmPingInterval applies while a server runs and nothing changes. On a primary, each deadline is a ping too.
+	calmPingInterval = 5 * time.Second
+	pingTimeout      = 2 * time.Second
+	// lateAnswer is how long the sentinel may take to accept a deadline before it is pinged.
+	lateAnswer = 100 * time.Millisecond
 )
 
 // sentinelMonitor caches the sentinel's last answer, and measures for how long the sentinel has been silent.
 type sentinelMonitor struct {
 	Sentinel
+	pingDue poll.Signal
+
 	mu          sync.Mutex
 	last        decide.Sentinel
 	silentSince time.Time // when the oldest unanswered ping was sent; zero if every ping was answered
@@ -29,18 +37,32 @@ type sentinelMonitor struct {
 func (m *sentinelMonitor) run(ctx context.Context, wakeLoop poll.Signal) {
 	for ctx.Err() == nil {
 		before := m.status()
-		_ = m.refresh(ctx) // The main loop sees a failure as silence.
+		err := m.refresh(ctx) // The main loop sees a failure as silence.
 		after := m.status()
 		after.SinceAnswer = before.SinceAnswer
+		interval := pingInterval
 		if !reflect.DeepEqual(after, before) || before.SinceAnswer >= decide.SentinelSilence {
 			wakeLoop.Notify()
+		} else if err == nil && after.Postmaster != 0 && !after.ChildrenRemain && !after.InMaintenance {
+			interval = calmPingInterval
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(poll.UntilMultiple(pingInterval)):
+		case <-time.After(poll.UntilMultiple(interval)):
+		case <-m.pingDue:
 		case <-m.Events():
 		}
 	}
+}
+
+// SetDeadline passes a deadline to the sentinel, and causes a ping unless the sentinel accepts it promptly.
+func (m *sentinelMonitor) SetDeadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
+	defer time.AfterFunc(lateAnswer, m.pingDue.Notify).Stop()
+	err := m.Sentinel.SetDeadline(ctx, e, until)
+	if err != nil {
+		m.pingDue.Notify()
+	}
+	return err
 }
 
 // refresh pings the sentinel and caches the answer.
