@@ -44,6 +44,7 @@ type listener struct {
 	policies    *policyCache
 	cancels     limit.Semaphores // limits concurrent cancel requests, by server address
 	count       counters
+	accepts     *poll.Broadcast // is notified of each new connection
 	stopping    context.Context // ends when the node begins to stop
 	watchers    limit.Conns     // the connections on which gateways get the status
 	isAccepting atomic.Bool
@@ -89,6 +90,7 @@ func (l *listener) run(ctx context.Context) error {
 		}
 		pause = 0
 		open := int(l.count.open.Add(1))
+		l.accepts.Notify()
 		if open > l.MaxConns+maxExcessConns {
 			l.count.open.Add(-1)
 			l.count.addRefusal(RefusedLimit)

@@ -17,6 +17,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/proxy/access"
 	"matriarch/internal/util/dnscache"
+	"matriarch/internal/util/poll"
 )
 
 // Kind is the role of the PostgreSQL servers to which a listener forwards clients.
@@ -127,6 +128,7 @@ type Proxy struct {
 	cfg       Config
 	listeners []*listener
 	names     *dnscache.Cache
+	accepts   poll.Broadcast
 	isRetired atomic.Bool
 	beginStop context.CancelFunc
 }
@@ -158,6 +160,7 @@ func New(cfg Config) (*Proxy, error) {
 		}
 		l.stopping = stopping
 		l.policies = policies
+		l.accepts = &p.accepts
 		p.listeners = append(p.listeners, l)
 	}
 	return p, nil

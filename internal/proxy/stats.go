@@ -87,3 +87,15 @@ func (p *Proxy) Stats() []ListenerStats {
 	}
 	return out
 }
+
+// NextConnection returns a channel that is closed by the next new connection. It is nil while a client is connected,
+// because the statistics may then change at any time.
+func (p *Proxy) NextConnection() <-chan struct{} {
+	next := p.accepts.Next()
+	for _, l := range p.listeners {
+		if l.count.open.Load() > 0 {
+			return nil
+		}
+	}
+	return next
+}

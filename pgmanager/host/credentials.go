@@ -144,13 +144,13 @@ func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
 		changed = changed || one
 	}
 	if changed {
-		c.Host.tlsVersion.Add(1)
+		c.Host.tlsChanges.Notify()
 	}
 	return changed, c.refreshCredentials()
 }
 
-// TLSVersion returns a number that grows whenever InstallTLS has changed a file. It never blocks.
-func (h *Host) TLSVersion() uint64 { return h.tlsVersion.Load() }
+// NextTLSChange returns a channel that is closed when InstallTLS next changes a file.
+func (h *Host) NextTLSChange() <-chan struct{} { return h.tlsChanges.Next() }
 
 // DeleteLogins deletes the keys and password files with which this node logs in to other servers.
 func (c *Credentials) DeleteLogins() error {

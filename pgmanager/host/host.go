@@ -9,6 +9,7 @@ import (
 	"matriarch/internal/util/limit"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/poll"
 )
 
 // Host describes the environment of the local PostgreSQL server: its configuration, programs, OS account and postmaster
@@ -25,7 +26,7 @@ type Host struct {
 	runningPrograms atomic.Int32           // the programs that RunProgram has started and that have not ended
 	outputLogRate   limit.LogRate          // limits how often RunProgram logs the same output
 	cachedControl   atomic.Pointer[controlCache]
-	tlsVersion      atomic.Uint64 // see TLSVersion
+	tlsChanges      poll.Broadcast // see NextTLSChange
 }
 
 // New returns the Host for a validated configuration, after looking up the OS account and PostgreSQL's programs. It

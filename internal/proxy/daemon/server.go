@@ -30,6 +30,8 @@ const (
 	accountName   = "matriarch-proxy"
 	oomScoreFile  = "/proc/self/oom_score_adj"
 	statsInterval = 500 * time.Millisecond
+	// idleStatsInterval applies without clients, when only a server's access policy can change the statistics.
+	idleStatsInterval = 5 * time.Second
 )
 
 // server is the proxy process. It implements proxy.Source and proxy.MoveSource.
@@ -177,21 +179,31 @@ func (s *server) watchAgent(ctx context.Context) {
 	var reported []proxy.ListenerStats
 	var reportedTo *link
 	for poll.Sleep(ctx, statsInterval) {
-		s.expireRoutes()
-		if stats, agent := s.proxy.Stats(), s.agent.Load(); agent != reportedTo || !reflect.DeepEqual(stats, reported) {
+		isOrphaned := s.expireRoutes()
+		connected, changed := s.proxy.NextConnection(), s.Changed()
+		stats, agent := s.proxy.Stats(), s.agent.Load()
+		if agent != reportedTo || !reflect.DeepEqual(stats, reported) {
 			_, _ = reportStats.call(ctx, agent, stats) // The next agent gets a new report.
 			reported, reportedTo = stats, agent
+		} else if connected != nil && agent != nil && !isOrphaned {
+			select {
+			case <-ctx.Done():
+			case <-connected:
+			case <-changed:
+			case <-agent.closed:
+			case <-time.After(idleStatsInterval):
+			}
 		}
 	}
 }
 
 // expireRoutes stops giving outdated routes to new clients. Without any agent it closes the ports, so that clients try
-// another host at once.
-func (s *server) expireRoutes() {
+// another host at once. It reports whether the routes are from a former agent.
+func (s *server) expireRoutes() (isOrphaned bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.orphanedAt.IsZero() || time.Since(s.orphanedAt) < s.routes.TTL {
-		return
+		return !s.orphanedAt.IsZero()
 	}
 	for _, targets := range s.routes.Targets {
 		for i := range targets {
@@ -202,6 +214,7 @@ func (s *server) expireRoutes() {
 	if s.agent.Load() == nil {
 		s.closePorts()
 	}
+	return true
 }
 
 // closePorts retires the process. The caller holds s.mu.

@@ -151,9 +151,9 @@ type certificateReader struct {
 }
 
 // read returns no files if the proxy cannot terminate TLS. It logs the reason why sessions pass through.
-func (r *certificateReader) read(s *fsm.State) (files proxy.CertificateFiles) {
+func (r *certificateReader) read(s *fsm.State) (files proxy.CertificateFiles, err error) {
 	if !r.env.Config.Proxy.MovesSessions() {
-		return files
+		return files, nil
 	}
 	reason, paths := r.findCertificateObstacle(), r.pg.Host.TLSFilePaths()
 	if reason == "" {
@@ -169,14 +169,14 @@ func (r *certificateReader) read(s *fsm.State) (files proxy.CertificateFiles) {
 			files.GatewayCRLs = string(lists)
 		}
 		files.IsOnlyForGateways = reason != ""
-		if err := errors.Join(certErr, keyErr, caErr, listErr); err != nil {
+		if err = errors.Join(certErr, keyErr, caErr, listErr); err != nil {
 			reason = err.Error()
 		}
 	}
 	if r.lastReason.Swap(reason) != reason && reason != "" {
 		r.env.Log.Warn("proxy.mode is move, but new sessions pass through and end at a switchover", "reason", reason)
 	}
-	return files
+	return files, err
 }
 
 func (r *certificateReader) findPassThroughReason(s *fsm.State) string {

@@ -40,7 +40,7 @@ func Open(ctx context.Context, e *env.Env, pg *pgmanager.Instance, isLost func(f
 	r.site = fsm.SiteNamed(e.Config.Node.Site)
 	certificates := &certificateReader{env: e, pg: pg}
 	r.readCertificates = certificates.read
-	r.tlsVersion = pg.Host.TLSVersion
+	r.nextTLSChange = pg.Host.NextTLSChange
 	p, err := daemon.Open(ctx, filepath.Join(e.Config.StateDir, "proxy"), daemon.Config{
 		Listeners: r.listeners, ClusterID: e.Self.ClusterID,
 		LogLevel: e.Config.Log.Level, LogFormat: e.Config.Log.Format,
@@ -56,8 +56,9 @@ func Open(ctx context.Context, e *env.Env, pg *pgmanager.Instance, isLost func(f
 	return supervised, nil
 }
 
-// setRefusals makes each port refuse clients if it has an error, and accept them otherwise.
-func (p *Proxy) setRefusals(reasons map[proxy.Kind]error) {
+// setRefusals makes each port refuse clients if it has an error, and accept them otherwise. It returns the reasons
+// and its own errors.
+func (p *Proxy) setRefusals(reasons map[proxy.Kind]error) error {
 	var all error
 	for kind, reason := range reasons {
 		p.refusals.Store(kind, reason)
@@ -70,6 +71,7 @@ func (p *Proxy) setRefusals(reasons map[proxy.Kind]error) {
 		all = errors.Join(all, reason, err)
 	}
 	p.env.Jobs.Record(fsm.JobProxy, all)
+	return all
 }
 
 // Start supervises the proxy process in goroutines of g until ctx ends.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"reflect"
+	"slices"
 	"sync"
 	"time"
 
@@ -25,7 +26,7 @@ const (
 	// restart.
 	stateReadTimeout = 500 * time.Millisecond
 
-	// recheckInterval is the longest time between two computations of the routes.
+	// recheckInterval is the time between two computations of the routes while they may change without an event.
 	recheckInterval = 500 * time.Millisecond
 
 	// maxReportSkew is how much older a standby's status report can be than its primary's, because WAL positions are
@@ -40,9 +41,9 @@ type targets struct {
 	status           func() consensus.Status
 	listeners        []proxy.Listener
 	withdrawal       *withdrawal
-	setRefusals      func(map[proxy.Kind]error) // gets the reason why each port cannot serve, or nil
-	readCertificates func(*fsm.State) proxy.CertificateFiles
-	tlsVersion       func() uint64 // grows when the files of readCertificates change
+	setRefusals      func(map[proxy.Kind]error) error // gets the reason why each port cannot serve, or nil
+	readCertificates func(*fsm.State) (proxy.CertificateFiles, error)
+	nextTLSChange    func() <-chan struct{} // Its result is closed when the files of readCertificates change.
 	standby          config.ProxyStandby
 	self             fsm.NodeID
 	site             fsm.Site // Readers go to the standby site only from there.
@@ -75,8 +76,8 @@ func newTargets(
 ) *targets {
 	return &targets{
 		state: state, read: read, status: status, standby: standby,
-		readCertificates: func(*fsm.State) (none proxy.CertificateFiles) { return none },
-		tlsVersion:       func() uint64 { return 0 },
+		readCertificates: func(*fsm.State) (none proxy.CertificateFiles, _ error) { return none, nil },
+		nextTLSChange:    func() <-chan struct{} { return nil },
 		wake:             make(chan struct{}, 1), changed: make(chan struct{}), lagging: map[fsm.NodeID]bool{},
 	}
 }
@@ -138,19 +139,24 @@ func (ts *targets) catchUp(ctx context.Context) {
 func (ts *targets) run(ctx context.Context) error {
 	var certificates proxy.CertificateFiles
 	var certificatesFor *fsm.State
-	var certificatesVersion uint64
+	var readErr error
+	var lastTLSChange <-chan struct{}
 	for {
+		wait, tlsChange := poll.UntilMultiple(recheckInterval), ts.nextTLSChange()
 		st := ts.status()
 		ts.isCaughtUp = ts.isCaughtUp || st.LastContact >= 0 && st.Applied >= st.Commit
 		s := ts.state()
 		ts.withdrawal.observe(s, st.ConfirmedAt)
 		if ts.isCaughtUp { // Until then, the proxy process keeps the former agent's routes.
 			lists := ts.computeTargets(s, time.Now())
-			ts.withdrawUnusable(ctx, lists)
+			isServing := ts.withdrawUnusable(ctx, lists)
 			// The files are read only after a sign of life from the disk, because a hung disk must not block this loop.
-			if version := ts.tlsVersion(); s != certificatesFor || version != certificatesVersion {
-				certificates = ts.readCertificates(s)
-				certificatesFor, certificatesVersion = s, version
+			if s != certificatesFor || tlsChange != lastTLSChange || readErr != nil && !ts.withdrawal.isStale {
+				certificates, readErr = ts.readCertificates(s)
+				certificatesFor, lastTLSChange = s, tlsChange
+			}
+			if isServing && ts.isSteady(lists) {
+				wait = ts.withdrawal.untilStale()
 			}
 			ts.publish(daemon.Routes{
 				Incarnation: s.Cluster.Incarnation, Index: s.Index, Targets: lists, TTL: s.Cluster.Settings.TTL,
@@ -163,14 +169,23 @@ func (ts *targets) run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-ts.wake:
-		case <-time.After(poll.UntilMultiple(recheckInterval)):
+		case <-tlsChange:
+		case <-time.After(wait):
 		}
 	}
 }
 
+// isSteady reports whether the lists can change only through an event, or when the state becomes stale.
+func (ts *targets) isSteady(lists map[proxy.Kind][]proxy.Target) bool {
+	isOpening := func(t proxy.Target) bool { return t.IsOpening }
+	return !ts.withdrawal.isStale && !ts.withdrawal.hasLostHost() &&
+		!slices.ContainsFunc(slices.Concat(lists[proxy.Primary], lists[proxy.Worker]), isOpening)
+}
+
 // withdrawUnusable removes the servers that the proxy gives up from lists. It makes the ports without a server
-// refuse connections, so that the clients whose sessions end next do not return.
-func (ts *targets) withdrawUnusable(ctx context.Context, lists map[proxy.Kind][]proxy.Target) {
+// refuse connections, so that the clients whose sessions end next do not return. It reports whether all ports accept
+// clients.
+func (ts *targets) withdrawUnusable(ctx context.Context, lists map[proxy.Kind][]proxy.Target) (isServing bool) {
 	refusals := map[proxy.Kind]error{}
 	for _, l := range ts.listeners {
 		lists[l.Kind], refusals[l.Kind] = ts.withdrawal.filter(ctx, lists[l.Kind])
@@ -178,7 +193,7 @@ func (ts *targets) withdrawUnusable(ctx context.Context, lists map[proxy.Kind][]
 			lists[l.Kind], refusals[l.Kind] = nil, errUndone
 		}
 	}
-	ts.setRefusals(refusals)
+	return ts.setRefusals(refusals) == nil
 }
 
 var errUndone = errors.New("the takeover was undone, and the proxy does not know Patroni's primary")

@@ -53,6 +53,8 @@ func (w *withdrawal) untilStale() time.Duration {
 	return time.Until(w.currentAt.Add(confirmationInterval + w.state.Cluster.Settings.ToleratedSilence()))
 }
 
+func (w *withdrawal) hasLostHost() bool { return slices.ContainsFunc(w.state.NodeIDs(), w.isLost) }
+
 // filter returns the servers of one port that keep sessions. It also returns an error if the port should refuse
 // clients, because it has no server for them and another node's proxy may have one.
 func (w *withdrawal) filter(ctx context.Context, listed []proxy.Target) (kept []proxy.Target, err error) {

@@ -15,6 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/proxy"
+	"matriarch/internal/util/poll"
 )
 
 // situation is what a node knows of its surroundings.
@@ -80,8 +81,9 @@ func startTargets(t *testing.T, now func() *situation) (ts *targets, refuses *at
 	}
 	ts, refuses = newTargets(state, nil, status, config.ProxyStandby{Groups: "coordinator"}), new(atomic.Bool)
 	ts.listeners = []proxy.Listener{{Kind: proxy.Primary}, {Kind: proxy.Standby}}
-	ts.setRefusals = func(why map[proxy.Kind]error) {
+	ts.setRefusals = func(why map[proxy.Kind]error) error {
 		refuses.Store(why[proxy.Primary] != nil || why[proxy.Standby] != nil)
+		return errors.Join(why[proxy.Primary], why[proxy.Standby])
 	}
 	ts.withdrawal = &withdrawal{isLost: func(id fsm.NodeID) bool { return id == now().lost }}
 	ts.withdrawal.confirm = func(context.Context, proxy.Target, time.Duration) error {
@@ -100,7 +102,7 @@ func TestUndoneTakeoverClosesPorts(t *testing.T) {
 	ts.listeners = []proxy.Listener{{Kind: proxy.Primary}, {Kind: proxy.Worker}, {Kind: proxy.Standby}}
 	ts.withdrawal = &withdrawal{isLost: func(fsm.NodeID) bool { return false }, state: s}
 	var refusals map[proxy.Kind]error
-	ts.setRefusals = func(all map[proxy.Kind]error) { refusals = all }
+	ts.setRefusals = func(all map[proxy.Kind]error) error { refusals = all; return nil }
 	lists := ts.computeTargets(s, time.Now())
 	ts.withdrawUnusable(t.Context(), lists)
 	for _, l := range ts.listeners {
@@ -116,17 +118,19 @@ func TestCertificatesAreReadAgainOnAnIdleCluster(t *testing.T) {
 		status := func() consensus.Status { return consensus.Status{} }
 		ts := newTargets(func() *fsm.State { return s }, nil, status, config.ProxyStandby{Groups: "all"})
 		ts.withdrawal = &withdrawal{isLost: func(fsm.NodeID) bool { return false }}
-		ts.setRefusals = func(map[proxy.Kind]error) {}
+		ts.setRefusals = func(map[proxy.Kind]error) error { return nil }
 		var version atomic.Uint64
-		ts.tlsVersion = version.Load
-		ts.readCertificates = func(*fsm.State) proxy.CertificateFiles {
-			return proxy.CertificateFiles{CRLs: fmt.Sprint("list ", version.Load())}
+		var changes poll.Broadcast
+		ts.nextTLSChange = changes.Next
+		ts.readCertificates = func(*fsm.State) (proxy.CertificateFiles, error) {
+			return proxy.CertificateFiles{CRLs: fmt.Sprint("list ", version.Load())}, nil
 		}
 		go func() { _ = ts.run(t.Context()) }()
 		synctest.Wait()
 		version.Add(1)
 		_, changed := ts.Routes()
-		time.Sleep(2 * recheckInterval)
+		changes.Notify()
+		synctest.Wait()
 		if routes, next := ts.Routes(); routes.Certificates.CRLs != "list 1" || next == changed {
 			t.Errorf("the proxy has %q, and was notified: %t", routes.Certificates.CRLs, next != changed)
 		}
