@@ -48,7 +48,7 @@ const (
 
 // maintainMetadata reconciles the Citus metadata until ctx ends. It does so at once when a group's new primary begins
 // to accept clients, every metadataRetryDelay while a recent transaction is undecided, and otherwise every
-// metadataInterval.
+// metadataInterval unless the cluster is at rest.
 func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 	defer l.cfg.Citus.Gate.CancelSlowWork()
 	var seen, published []string
@@ -69,6 +69,11 @@ func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 		s := lead.State()
 		next = time.Now().Add(metadataInterval)
 		if !s.Cluster.Settings.Citus {
+			continue
+		}
+		_, err := l.updateSchedule(lead, &schedule) // A node may have fallen silent.
+		if last := l.metadataReport.Load(); schedule.isAtRest(s, time.Now()) && err == nil && last != nil &&
+			last.Synced && len(last.Prepared) == 0 {
 			continue
 		}
 		if !tookOver {

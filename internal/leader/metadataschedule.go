@@ -3,9 +3,11 @@ package leader
 import (
 	"reflect"
 	"slices"
+	"time"
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
+	"matriarch/fsm"
 )
 
 // metadataSchedule chooses the databases whose Citus metadata is checked in a round. While nothing changes, that is one
@@ -18,6 +20,31 @@ type metadataSchedule struct {
 	isUrgent bool                    // this round has found a prepared transaction that may soon need recovery
 
 	postponed []string // the databases for which the last round had no time left
+
+	index      uint64    // the Raft index of the state in the last call of isAtRest
+	roundsLeft int       // the rounds that are still due because that index has advanced
+	checkedAt  time.Time // when the last round began
+}
+
+const (
+	// roundsAfterEntry outlasts the time between two reports of a primary's WAL position.
+	roundsAfterEntry = 6
+	// restingMetadataInterval is the time between two rounds while no server writes WAL.
+	restingMetadataInterval = 30 * time.Second
+)
+
+// isAtRest reports whether a round may be skipped. Every change of the metadata writes WAL, and a primary's new WAL
+// position causes a Raft entry. After an entry, each database therefore has a turn.
+func (m *metadataSchedule) isAtRest(s *fsm.State, now time.Time) bool {
+	databases := s.Cluster.Settings.Databases
+	if s.Index != m.index || len(m.settled) < len(databases) || m.isUrgent {
+		m.index, m.roundsLeft = s.Index, roundsAfterEntry+len(databases)
+	}
+	if m.roundsLeft == 0 && now.Sub(m.checkedAt) < restingMetadataInterval {
+		return true
+	}
+	m.roundsLeft, m.checkedAt = max(m.roundsLeft-1, 0), now
+	return false
 }
 
 // metadataInputs is all that determines the desired metadata. It is the same in every database.

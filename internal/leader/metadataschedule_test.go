@@ -2,10 +2,12 @@ package leader
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
+	"matriarch/fsm"
 )
 
 func TestMetadataSchedule(t *testing.T) {
@@ -48,4 +50,24 @@ func TestPostponedDatabasesComeFirst(t *testing.T) {
 	schedule := metadataSchedule{postponed: []string{"c", "a"}}
 	require.Equal(t, []string{"c", "a", "b"}, schedule.order([]string{"a", "b", "c"}))
 	require.Equal(t, []string{"a", "b"}, schedule.order([]string{"a", "b"}))
+}
+
+func TestMetadataRestsUntilAnEntryIsApplied(t *testing.T) {
+	s, now := fsm.NewState(), time.Now()
+	s.Cluster.Settings.Databases = []string{"app", "web"}
+	m := metadataSchedule{settled: map[string]citus.Report{"app": {}, "web": {}}}
+	countRounds := func(d time.Duration) (rounds int) {
+		for range d / metadataInterval {
+			now = now.Add(metadataInterval)
+			if !m.isAtRest(s, now) {
+				rounds++
+			}
+		}
+		return rounds
+	}
+	require.Equal(t, 2, countRounds(time.Minute))
+	s.Index++
+	require.Equal(t, roundsAfterEntry+2, countRounds(20*time.Second))
+	delete(m.settled, "web")
+	require.Equal(t, 40, countRounds(time.Minute))
 }
