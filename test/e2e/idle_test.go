@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -9,8 +10,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -21,8 +24,8 @@ import (
 const idleWindow = 21 * time.Second
 
 // maxSessionsInWindow limits the logins to a primary without Citus while its databases take their turns after a change:
-// those of the client probe, of the health check, and of the test itself.
-const maxSessionsInWindow int64 = 4 + 2 + 1
+// those of the client probe, of the health check, of the test itself, and of rarer checks.
+const maxSessionsInWindow int64 = 4 + 3 + 1 + 2
 
 // footprint is what a server has accumulated so far.
 type footprint struct {
@@ -134,7 +137,7 @@ func TestIdleCitusClusterWritesNothing(t *testing.T) {
 	measureIdleSessions(c, c1, w1)
 	listDatabases(c, 30)
 	waitMetadataInSync(c, c1)
-	const throughCitus = 4 + 8 // The coordinator's probes reach the worker, and Citus' versions are read.
+	const throughCitus = 4 + 2 // The coordinator's probes reach the worker, and Citus' versions are read.
 	require.LessOrEqual(t, measureIdleSessions(c, c1, w1), 2*maxSessionsInWindow+throughCitus)
 }
 
@@ -172,4 +175,74 @@ func TestIdleCitusClusterNeedsNoRestorePoint(t *testing.T) {
 	answer, err := cluster.Query[int](c.WaitPrimary(1), "postgres", "TABLE last_commit")
 	require.NoError(t, err)
 	require.Equal(t, 42, answer)
+}
+
+// idleWork counts what a cluster has done so far.
+type idleWork struct{ logins, entries, connections, wakeups int64 }
+
+// readCounter returns the number that follows a label in a file of /proc, or 0 if the file has vanished.
+func readCounter(path, label string) (count int64) {
+	content, _ := os.ReadFile(path)
+	_, rest, _ := strings.Cut(string(content), label)
+	_, _ = fmt.Sscan(rest, &count)
+	return count
+}
+
+// countIdleWork uses the open sessions, and so causes none of the work that it counts.
+func countIdleWork(c *cluster.Cluster, sessions []*pgx.Conn) (work idleWork) {
+	c.T.Helper()
+	for i, n := range c.Nodes {
+		var logins int64
+		query := sessions[i].QueryRow(c.T.Context(), "SELECT sum(sessions)::int8 FROM pg_stat_database")
+		require.NoError(c.T, query.Scan(&logins))
+		work.logins += logins
+		for _, component := range []cluster.Component{cluster.Agent, cluster.Sentinel, cluster.Proxy} {
+			threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", n.PID(component)))
+			for _, path := range threads {
+				work.wakeups += readCounter(path, "\nvoluntary_ctxt_switches:")
+			}
+		}
+	}
+	watermark, err := os.ReadFile(statedir.Dir(c.Nodes[0].Dir).WatermarkFile())
+	require.NoError(c.T, err)
+	work.entries = int64(binary.BigEndian.Uint64(watermark[8:]))
+	work.connections = readCounter("/proc/net/snmp", "\nTcp: 1 200 120000 -1 ") // ActiveOpens follows four constants.
+	require.Positive(c.T, work.connections)
+	return work
+}
+
+// TestIdleMinute limits the work of three idle nodes. It has its own network, whose connections it counts.
+func TestIdleMinute(t *testing.T) {
+	full.Only(t)
+	t.Parallel()
+	if !cluster.InNamespaces(t) {
+		return
+	}
+	c := cluster.New(t)
+	var sessions []*pgx.Conn
+	for _, n := range addThreeNodes(c, "--no-citus") {
+		session, err := n.Connect(t.Context(), "postgres")
+		require.NoError(t, err)
+		sessions = append(sessions, session)
+	}
+	// Each node's health check and the client probe log in once. A minute can include both ends of an interval.
+	limit := idleWork{logins: 6, entries: 0, connections: 8, wakeups: 3 * 140 * 60}
+	const maxMinutes = 8 // At first, PostgreSQL analyzes its new catalogs, and the Raft leader moves.
+	var minutes []idleWork
+	for range maxMinutes {
+		before := countIdleWork(c, sessions)
+		time.Sleep(time.Minute)
+		now := countIdleWork(c, sessions)
+		work := idleWork{
+			now.logins - before.logins, now.entries - before.entries, now.connections - before.connections,
+			now.wakeups - before.wakeups,
+		}
+		t.Logf("%+v", work)
+		if work.logins <= limit.logins && work.entries <= limit.entries && work.connections <= limit.connections &&
+			work.wakeups <= limit.wakeups {
+			return
+		}
+		minutes = append(minutes, work)
+	}
+	t.Fatalf("no minute stayed within %+v: %+v", limit, minutes)
 }
