@@ -195,7 +195,8 @@ else
 		-coordinator '$(COORDINATOR)' $(if $(FLOOR),-floor) $(if $(MEMBERS),-members $(MEMBERS)) $(if $(BACKUP),-backup $(BACKUP)) \
 		$(if $(IDLE),-idle) $(if $(LOAD),-load) $(if $(STARVED),-starved $(STARVED)) \
 		$(if $(PROXY),-proxy) $(if $(PROXY_MODE),-proxy-mode $(PROXY_MODE)) $(if $(STEADY),-steady) \
-		$(if $(DATABASES),-databases $(DATABASES)) $(if $(SHARDS),-shards $(SHARDS))
+		$(if $(DATABASES),-databases $(DATABASES)) $(if $(SHARDS),-shards $(SHARDS)) \
+		$(if $(UPGRADE),-upgrade $(UPGRADE)) $(if $(MEGABYTES),-megabytes $(MEGABYTES))
 endif
 
 scale: ## measure the Raft leader's load in large simulated clusters: make scale NODES=100,300,1000

@@ -25,6 +25,8 @@ type options struct {
 	steady               bool
 	databases, shards    int // for idle
 	proxyMode            string
+	oldPGBin             string // for the benchmark of a major upgrade
+	upgradeSizes         string
 	scenarios            []scenario
 	peers                []string
 	coord                []string
@@ -75,6 +77,9 @@ func parse(args []string) (options, error) {
 	f.BoolVar(&o.proxy, "proxy", false, "instead of the scenarios, compare the proxy and the gateway with HAProxy")
 	f.IntVar(&o.busyLoops, "starved", 0,
 		"instead of the scenarios, count the failovers beside this many busy loops per core")
+	f.StringVar(&o.oldPGBin, "upgrade", "",
+		"instead of the scenarios, measure a major upgrade from the PostgreSQL binaries in this directory")
+	f.StringVar(&o.upgradeSizes, "megabytes", "100,5000", "with -upgrade, the comma-separated sizes of the data")
 	f.StringVar(&o.proxyMode, "proxy-mode", "move", "with -load, the mode of the proxies: move or pass")
 	f.IntVar(&o.members, "members", 2, "number of nodes in worker group 1")
 	names := f.String("scenarios", "", "comma-separated scenarios to run (default: all)")
@@ -154,6 +159,9 @@ func bench(ctx context.Context, o options) error {
 	}
 	if o.proxy {
 		return benchProxy(ctx, o)
+	}
+	if o.oldPGBin != "" {
+		return benchUpgrade(ctx, o)
 	}
 	if o.busyLoops > 0 {
 		return benchStarved(ctx, o)

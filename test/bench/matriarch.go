@@ -28,7 +28,7 @@ type matriarch struct {
 func newMatriarch(o options) *matriarch {
 	dir := filepath.Join(o.dir, "matriarch")
 	cfg := demo.Config{Dir: dir, Exe: o.exe, PGBin: o.pgBin, ExtraStandbys: o.members - 2, Out: io.Discard}
-	cfg.IsPlain = o.load || o.proxy
+	cfg.IsPlain = o.load || o.proxy || o.oldPGBin != ""
 	cfg.ProxyMode = "pass" // The clients of the scenarios log in with a certificate.
 	return &matriarch{exe: o.exe, dir: dir, pgBin: o.pgBin, Demo: demo.New(cfg)}
 }
