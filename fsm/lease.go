@@ -125,6 +125,7 @@ func (c GrantLease) apply(e transition) Result {
 		gr.ContinuesTimeline = isLastPrimary && !g.Sync.Unknown && !gr.AcceptedLoss
 	}
 	g.Grants = append(makeRoomForGrant(g.Grants), gr)
+	recordUpgradeSuccessor(e, g, c)
 	if c.Adopt != 0 && g.Sync.Unknown {
 		markUnsafeSlots(e, &g, nil) // The server may have been promoted manually, and no Promoted command follows.
 	}

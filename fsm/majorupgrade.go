@@ -20,7 +20,7 @@ type UpgradePhase string
 // These are the phases of a major upgrade, in their order. The upgrade becomes final when UpgradeConverting ends.
 const (
 	UpgradePreparing  UpgradePhase = "preparing"  // Each primary creates an empty data directory of the new version.
-	UpgradePausing    UpgradePhase = "pausing"    // The Raft leader makes the clients of Citus wait.
+	UpgradePausing    UpgradePhase = "pausing"    // The Raft leader makes the proxies' and Citus' clients wait.
 	UpgradeStopping   UpgradePhase = "stopping"   // Each primary stops, and verifies that a standby has all its WAL.
 	UpgradeConverting UpgradePhase = "converting" // Each former primary runs pg_upgrade.
 	UpgradeAnalyzing  UpgradePhase = "analyzing"  // The new version serves clients, and collects statistics.
@@ -36,6 +36,8 @@ type UpgradeOptions struct {
 	TrustOwners bool `json:"trust_owners,omitempty"`
 	// OneCopy accepts that a node deletes its data from before the upgrade, if a clone would not fit beside that data.
 	OneCopy bool `json:"one_copy,omitempty"`
+	// MaxPause is the longest estimated pause that the operator accepts. With 0, the proxies hold no session.
+	MaxPause time.Duration `json:"max_pause,omitempty" since:"4"`
 }
 
 // MajorUpgrade is the running or last major upgrade of PostgreSQL.
@@ -52,6 +54,10 @@ type MajorUpgrade struct {
 	OldBackups OldBackups `json:"old_backups,omitzero"` // OldBackups is zero if backups were off.
 	// Failure says why the upgrade was aborted, or why a finished upgrade could not collect statistics.
 	Failure Reason `json:"failure,omitzero"`
+	// HasOrderedStop means that an upgrade with a MaxPause has reached UpgradeStopping.
+	HasOrderedStop bool `json:"has_ordered_stop,omitempty" since:"4"`
+	// AwaitsResume keeps the proxies' clients from all groups of a Citus cluster, until UpgradeResuming is reported.
+	AwaitsResume bool `json:"awaits_resume,omitempty" since:"4"`
 }
 
 // OldBackups says how to restore the cluster as it was shortly before a major upgrade.
@@ -67,6 +73,8 @@ type Conversion struct {
 	Epoch     Epoch        `json:"epoch"`               // Epoch is the group's epoch when the upgrade began.
 	Completed UpgradePhase `json:"completed,omitempty"` // Completed is the last phase that Node has completed.
 	Target    NewCluster   `json:"target,omitzero"`
+	// Successor is the epoch of the primary on which the paused sessions continue.
+	Successor Epoch `json:"successor,omitzero" since:"4"`
 }
 
 // NewCluster describes the empty database cluster into which pg_upgrade moves a group's data.
@@ -279,6 +287,9 @@ func (c UpgradeAdvance) apply(e transition) Result {
 	part, takesPart := u.Groups[c.Group]
 	g := e.Groups[c.Group]
 	switch {
+	case u.ID == c.ID && c.Phase == UpgradeResuming && !u.IsRunning():
+		u.AwaitsResume = false
+		return done
 	case u.ID != c.ID || u.Phase != c.Phase:
 		return refuse("upgrade %s is not in phase %s", c.ID, c.Phase)
 	case c.Phase == UpgradeAnalyzing && e.Cluster.ActiveProtocol < 2:
@@ -307,7 +318,7 @@ func (c UpgradeAdvance) apply(e transition) Result {
 		return makeUpgradeFinal(e)
 	case c.Phase == UpgradeStopping:
 		return enterUpgradePhase(e, UpgradeConverting)
-	case e.Cluster.Settings.Citus && !u.OfStandby:
+	case u.MaxPause > 0 || e.Cluster.Settings.Citus && !u.OfStandby:
 		return enterUpgradePhase(e, UpgradePausing)
 	}
 	return stopForUpgrade(e)
@@ -320,6 +331,9 @@ func stopForUpgrade(e transition) Result {
 			return abortUpgrade(e, ReasonUpgradeOvertaken.With(e.Name(e.Groups[id].LastHolder)))
 		}
 	}
+	u := &e.Cluster.Upgrade
+	u.HasOrderedStop = u.MaxPause > 0
+	u.AwaitsResume = u.HasOrderedStop && len(u.Groups) > 1
 	return enterUpgradePhase(e, UpgradeStopping)
 }
 
@@ -396,7 +410,7 @@ func abortUpgrade(e transition, why Reason) Result {
 	enterUpgradePhase(e, UpgradeAborted)
 	if u.Phase == UpgradeConverting && !u.OfStandby {
 		for _, id := range e.GroupIDs() {
-			beginOperation(e, e.Groups[id], Operation{ID: "upgrade-" + u.ID, Kind: Failover, By: u.By, At: e.at})
+			beginOperation(e, e.Groups[id], Operation{ID: u.OperationID(), Kind: Failover, By: u.By, At: e.at})
 		}
 	}
 	return done

@@ -136,9 +136,9 @@ func isValidProxyAddress(address string) bool {
 	return err == nil
 }
 
-// RoutesTo reports whether the proxy routes clients to servers of the given group.
+// RoutesTo reports whether the proxy routes clients to servers of the given group. NoGroup stands for any.
 func (p Proxy) RoutesTo(g GroupID) bool {
-	return g == 0 && p.RoutesToCoordinator || g > 0 && p.RoutesToWorkers
+	return g <= 0 && p.RoutesToCoordinator || g != 0 && p.RoutesToWorkers
 }
 
 // ProxiesTo returns the nodes whose proxy routes clients to servers of the given group, ordered by id.

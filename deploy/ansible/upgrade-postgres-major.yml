@@ -1,5 +1,5 @@
 ---
-# Upgrades PostgreSQL to the major version in matriarch_postgresql_version, which is an outage. The old packages stay
+# Upgrades PostgreSQL to the major version in matriarch_postgresql_version, which pauses clients. The old packages stay
 # installed. The playbook also watches an upgrade that has begun, so it does not require a healthy cluster at the start.
 - name: Upgrade PostgreSQL to a new major version
   hosts: matriarch

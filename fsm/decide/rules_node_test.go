@@ -505,6 +505,12 @@ var nodeExamples = []nodeExample{
 		"R126", standby(func(v *View) { v.Backoff, v.LastFailure = time.Second, "starting: no disk" }), nil,
 	},
 	{"primary in an upgrade", "R125", primary(upgrading("")), StepDown{ep(1)}},
+	{"upgrade is aborted during the stop", "R125", primary(func(v *View) {
+		v.State.Cluster.Upgrade = fsm.MajorUpgrade{
+			Phase: fsm.UpgradeAborted, HasOrderedStop: true,
+			Groups: map[fsm.GroupID]fsm.Conversion{0: {Node: "a", Epoch: ep(1)}},
+		}
+	}), StepDown{ep(1)}},
 	{
 		"stopped for an upgrade",
 		"R125", primary(group(freeLease), upgrading(""), notRunning),

@@ -15,7 +15,8 @@ var (
 		Why: "a clean shutdown sends all WAL to the standbys, which can take over until the upgrade is final",
 		When: func(f Facts) bool {
 			u := f.State.Cluster.Upgrade
-			return u.StopsGroup(f.Group.ID) && u.Groups[f.Group.ID].Node == f.Self && !f.StateIsStale
+			mustStop := u.StopsGroup(f.Group.ID) || u.Demotes(f.Group)
+			return mustStop && u.Groups[f.Group.ID].Node == f.Self && !f.StateIsStale
 		},
 		Then: func(f Facts) (Action, fsm.Reason) {
 			u := f.State.Cluster.Upgrade

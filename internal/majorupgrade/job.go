@@ -5,12 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"matriarch/citus"
-	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/backup"
 	"matriarch/internal/backup/backupjob"
 	"matriarch/internal/local/env"
 	"matriarch/internal/util/message"
@@ -34,6 +35,8 @@ type Job struct {
 	Converter *convert.Converter
 	Citus     *citus.Pool // nil without Citus
 	Backups   *backupjob.Runner
+
+	isResuming atomic.Bool // resumeClients is running.
 }
 
 // NewJob returns the node's Job.
@@ -81,6 +84,9 @@ func (j *Job) check(ctx context.Context, req CheckRequest) (res CheckResult, _ e
 		res.Object(fmt.Errorf("the node must first be cloned as a standby: %w", linkErr))
 	}
 	res.DeletesOld = layout.DeletesOld
+	if j.Env.State().Cluster.Settings.Backups.Tool == fsm.PgBackRest {
+		res.Object(backup.CheckPgBackRestSupports(ctx, j.PG.Host, req.To))
+	}
 	// A missing package comes first, because it causes other objections.
 	installation := j.Converter.CheckInstallation(ctx, req.To, req.Libraries)
 	j.Converter.WarnOfNodeFiles(&installation, j.Env.Config.ListCredentialFiles())
@@ -112,6 +118,7 @@ func (j *Job) Run(ctx context.Context) error {
 	return j.Env.Changes.Run(ctx, func() time.Duration {
 		s := j.Env.State()
 		u := s.Cluster.Upgrade
+		j.startResuming(ctx, u)
 		var err error
 		major := s.Nodes[j.Env.Self.NodeID].Report.PGVersion / 10000
 		switch lead := j.Env.Leading.Load(); {
@@ -149,10 +156,11 @@ func (j *Job) Run(ctx context.Context) error {
 	})
 }
 
-// servesClients reports whether the group's primary has been probed as a client since its promotion.
+// servesClients reports whether the group's primary has been probed as a client since its promotion, and the
+// proxies' clients may return. Until then, Run must stay free to resume them.
 func servesClients(s *fsm.State, id fsm.GroupID) bool {
 	primary, isOpen := s.Primary(id)
-	return isOpen && primary.Report.Clients.Epoch == s.Groups[id].Epoch
+	return isOpen && primary.Report.Clients.Epoch == s.Groups[id].Epoch && !s.Cluster.Upgrade.AwaitsResume
 }
 
 // runPhase calls work, and reports its result. It cancels the work if the upgrade leaves its current phase.
@@ -206,32 +214,6 @@ func (j *Job) prepare(ctx context.Context, report *fsm.UpgradeAdvance) (err erro
 		return err
 	}
 	return j.PG.Checkpointer.PrepareShutdown(ctx)
-}
-
-// pauseUntilStopped blocks distributed transactions until all primaries have stopped, so that none stays prepared.
-func (j *Job) pauseUntilStopped(ctx context.Context, u fsm.MajorUpgrade, term uint64) error {
-	var held *pause.Pause
-	err := j.runPhase(ctx, u, func(ctx context.Context, _ *fsm.UpgradeAdvance) error {
-		s := j.Env.State()
-		wants, err := plan.WantAll(s)
-		if err := errors.Join(err, j.checkNoShardMoves(ctx, s)); err != nil {
-			return err
-		}
-		// The operator has agreed that all sessions end.
-		options := pause.Options{LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: true}
-		held, err = pause.Prepare(ctx, j.Citus, term, wants, fsm.NoGroup, options)
-		if err != nil {
-			return err
-		}
-		return held.Hold(ctx)
-	})
-	if held == nil {
-		return err
-	}
-	defer held.Cancel()
-	return errors.Join(err, poll.Until(ctx, poll.Interval, func() (bool, error) {
-		return j.Env.State().Cluster.Upgrade.Phase != fsm.UpgradeStopping, nil
-	}))
 }
 
 // DrainSlots implements agent.Converter.

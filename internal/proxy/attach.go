@@ -31,9 +31,11 @@ var (
 	errClientGone = fmt.Errorf("%w: the client disconnected while waiting for a server", errClient)
 )
 
-// attach calls try for one server after the other until it succeeds, waiting for up to WaitLimit.
+// attach calls try for one server after the other until it succeeds, waiting for up to WaitLimit. The wait begins again
+// as long as it has begun during the pause of a major upgrade.
 func (v *clientConn) attach(try func(s *assignment, waitDeadline time.Time) error) (*assignment, error) {
 	waitDeadline := time.Now().Add(v.l.WaitLimit)
+	waitLimit, isUpgrading := v.l.WaitLimit, v.l.source.UpgradeWaitLimit() > 0
 	waitTimer := time.NewTimer(v.l.WaitLimit)
 	defer waitTimer.Stop()
 	tried := map[targetKey]bool{}
@@ -72,12 +74,17 @@ func (v *clientConn) attach(try func(s *assignment, waitDeadline time.Time) erro
 		switch timedOut, err := v.waitForRetry(changed, retry, waitTimer.C); {
 		case err != nil:
 			return nil, err
+		case timedOut && isUpgrading:
+			isUpgrading = v.l.source.UpgradeWaitLimit() > waitLimit+v.l.WaitLimit
+			waitLimit += v.l.WaitLimit
+			waitDeadline = time.Now().Add(v.l.WaitLimit)
+			waitTimer.Reset(v.l.WaitLimit)
 		case timedOut && last != nil:
 			return nil, fmt.Errorf("%w: the proxy waited %s for %s; last error: %w",
-				errNoServer, fsm.FormatDuration(v.l.WaitLimit), v.l.Kind.describe(), last)
+				errNoServer, fsm.FormatDuration(waitLimit), v.l.Kind.describe(), last)
 		case timedOut:
 			return nil, fmt.Errorf("%w: the proxy waited %s for %s, but none is available",
-				errNoServer, fsm.FormatDuration(v.l.WaitLimit), v.l.Kind.describe())
+				errNoServer, fsm.FormatDuration(waitLimit), v.l.Kind.describe())
 		}
 		clear(tried)
 	}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -32,6 +33,8 @@ type source struct {
 	stopping  fsm.NodeID // a node that is listed, but is shutting down
 	policy    access.Policy
 	policyErr error
+
+	upgradeWaitLimit atomic.Int64 // a time.Duration
 }
 
 func newSource() *source {
@@ -83,6 +86,8 @@ func (s *source) FetchAccessPolicy(context.Context, string) (access.Policy, erro
 func (s *source) ClusterID() string { return "cluster" }
 
 func (s *source) ToleratedSilence() time.Duration { return 2 * time.Second }
+
+func (s *source) UpgradeWaitLimit() time.Duration { return time.Duration(s.upgradeWaitLimit.Load()) }
 
 func (s *source) Stopping(_ context.Context, t Target) bool { return t.Node == s.stopping }
 

@@ -48,6 +48,7 @@ const (
 )
 
 // HoldRequest concerns the sessions of one group's primary. A hold ends by itself when its operation is rolled back.
+// A major upgrade names fsm.NoGroup, and the proxy's agent repeats the request for each group.
 type HoldRequest struct {
 	Action    HoldAction    `json:"action"`
 	Group     fsm.GroupID   `json:"group"`
@@ -58,6 +59,8 @@ type HoldRequest struct {
 	// Candidate is the node that a switchover will promote. The proxy's own agent looks up CandidateAddr.
 	Candidate     fsm.NodeID `json:"candidate,omitempty"`
 	CandidateAddr string     `json:"candidate_addr,omitempty"`
+
+	server fsm.NodeID // selects one of the group's servers on the port for standbys
 }
 
 // HoldResult is the answer to a HoldRequest.
@@ -163,7 +166,7 @@ func (all *holds) begin(ctx context.Context, key targetKey, operation string, li
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 	h := hold{session.NewHold(ctx, operation, all.customParameters), cancel, time.Now()}
-	h.OnlyPauses = key.epoch.IsZero()
+	h.OnlyPauses = key.epoch.IsZero() && !fsm.IsUpgradeOperation(operation)
 	all.replace(key, h)
 	context.AfterFunc(ctx, func() { all.releaseIf(key, func(current hold) bool { return current.Hold == h.Hold }) })
 	return h.began
@@ -241,6 +244,8 @@ func listUnparked(sessions []*movableConn, transactionLimit time.Duration) (r Ho
 func (p *Proxy) Hold(ctx context.Context, r HoldRequest) (sum HoldResult, _ error) {
 	for _, l := range p.listeners {
 		switch {
+		case l.Kind == Standby && fsm.IsUpgradeOperation(r.Operation):
+			sum.Add(l.holdReadersForUpgrade(ctx, r))
 		case l.Kind == Standby:
 			sum.Add(l.holdReaders(ctx, r))
 		case r.Action != CountReaders && (l.Kind == Primary) == (r.Group == 0):
@@ -261,7 +266,7 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 		return l.holds.awaitOutcome(ctx, r)
 	}
 	t, err := l.balancer.awaitTarget(ctx, func(t Target) bool {
-		return t.Group == r.Group && t.Operation == r.Operation
+		return t.Group == r.Group && t.Operation == r.Operation && (r.server == "" || t.Node == r.server)
 	})
 	if err != nil {
 		return result, errors.New("the proxy knows no such primary, or another operation is running")

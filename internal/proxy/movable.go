@@ -20,6 +20,9 @@ import (
 	"matriarch/internal/util/poll"
 )
 
+// detailUnwanted explains the end of a session whose server is no longer the best one.
+const detailUnwanted = "Another server takes this port's sessions now. Connect again."
+
 // movableConn is a client whose TLS ends at the proxy, so that its session can move. It implements session.Route.
 type movableConn struct {
 	*clientConn
@@ -143,7 +146,7 @@ func (c *movableConn) relay(server *login.Server, canMove bool) error {
 	}
 	if canMove {
 		defer c.leaveAfter(c.l.stopping, "The proxy's node is stopping. Connect again.")()
-		defer c.leaveAfter(c.assigned.unwanted, "Another server takes this port's sessions now. Connect again.")()
+		defer c.leaveAfter(c.assigned.unwanted, detailUnwanted)()
 	}
 	if canMove && c.began.Sub(c.assigned.listedAt) < followWindow {
 		c.followPrimary(c.assigned)
@@ -308,11 +311,15 @@ func (c *movableConn) describe(status session.Status) SessionInfo {
 func (c *movableConn) IsStopping(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, c.l.ConnectTimeout)
 	defer cancel()
-	return c.assigned.ctx.Err() != nil || c.l.source.Stopping(ctx, c.assigned.Target)
+	// A reader is asked only during a major upgrade, which stops every server.
+	return c.assigned.ctx.Err() != nil || c.l.Kind == Standby || c.l.source.Stopping(ctx, c.assigned.Target)
 }
 
 // AwaitSuccessor implements session.Route.
 func (c *movableConn) AwaitSuccessor(ctx context.Context, operation string) (session.Server, error) {
+	if c.l.Kind == Standby {
+		return c.awaitServerForReader(ctx, operation)
+	}
 	old := c.assigned
 	t, err := c.l.balancer.awaitTarget(ctx, func(t Target) bool {
 		return t.Group == old.Group && old.Epoch.Less(t.Epoch) && !t.Draining && !t.IsOpening
@@ -324,9 +331,15 @@ func (c *movableConn) AwaitSuccessor(ctx context.Context, operation string) (ses
 		return session.Server{}, errors.New("the switchover or restart has turned into a failover")
 	}
 	next, _ := c.l.balancer.assignExcept(c.ctx, func(other Target) bool { return other.key() != t.key() })
+	return c.reassign(next)
+}
+
+// reassign replaces the session's assignment. It fails if next is nil.
+func (c *movableConn) reassign(next *assignment) (session.Server, error) {
 	if next == nil {
 		return session.Server{}, errRoleLost
 	}
+	old := c.assigned
 	old.release()
 	next.describe.Store(old.describe.Load())
 	next.hasGateway.Store(old.hasGateway.Load())

@@ -60,14 +60,16 @@ type Target struct {
 
 	Group fsm.GroupID
 	// Operation is the ID of the group's running switchover or restart. For the coordinator's readers, it is that of a
-	// worker group.
+	// worker group. A major upgrade is an operation of all groups and their readers.
 	Operation string
+	// PromotedBy is the ID of the operation that has promoted the server, and is empty after a failover. For readers,
+	// it is that of a major upgrade, if the server has all that any server had before it.
+	PromotedBy string
 
 	// The following fields are set only for a primary.
-	PromotedBy string // the ID of the switchover or restart that has promoted the server; empty after a failover
-	IsOpening  bool   // The server may still be read-only.
-	IsLocal    bool   // The server is on the proxy's own node.
-	HasWorkers bool   // The cluster has several groups.
+	IsOpening  bool // The server may still be read-only.
+	IsLocal    bool // The server is on the proxy's own node.
+	HasWorkers bool // The cluster has several groups.
 	// MayBeReplaced means that this node could have missed a failover. The server then keeps only the sessions of
 	// verifying gateways, which learn of a failover from the other nodes.
 	MayBeReplaced bool
@@ -84,6 +86,8 @@ type Source interface {
 	Stopping(ctx context.Context, t Target) bool
 	// ToleratedSilence returns the cluster's setting of that name, or 0 if it is unknown.
 	ToleratedSilence() time.Duration
+	// UpgradeWaitLimit returns how long a new client may wait for the end of a major upgrade's pause, or 0 outside one.
+	UpgradeWaitLimit() time.Duration
 	// ClusterID identifies the node's cluster.
 	ClusterID() string
 	// AskAboutBackend returns session.NoAnswer if an agent fails to answer before ctx ends.
@@ -297,6 +301,7 @@ func (p *Proxy) refreshTargets(ctx context.Context) {
 			l.log.Info("a server has changed its role or is unusable, so its proxy sessions move or end",
 				"node", t.Name, "epoch", t.Epoch.String(), "sessions", n)
 		}
+		l.holds.forgetUnlistedReaders(l.balancer.listTargets())
 		l.holds.releaseRolledBack(l.balancer.listTargets())
 		for _, t := range l.balancer.listTargets() {
 			l.policies.refresh(ctx, t.Addr)

@@ -11,7 +11,7 @@ import (
 
 var upgradePhases = map[fsm.UpgradePhase]string{
 	fsm.UpgradePreparing:  "is creating the new data directories",
-	fsm.UpgradePausing:    "is waiting for distributed transactions to end",
+	fsm.UpgradePausing:    "is pausing the clients",
 	fsm.UpgradeStopping:   "is stopping PostgreSQL",
 	fsm.UpgradeConverting: "is running pg_upgrade",
 	fsm.UpgradeAnalyzing:  "is final, and is collecting statistics",

@@ -96,7 +96,8 @@ func measureUpgrade(ctx context.Context, o options, megabytes int) (pause, bare 
 	if err := errors.Join(fillTables(ctx, dsn, megabytes), m.waitHealthy(ctx)); err != nil {
 		return 0, 0, err
 	}
-	if bare, err = measureBareUpgrade(ctx, o, m); err != nil {
+	bare, err = measureBareUpgrade(ctx, o, m)
+	if err != nil {
 		return 0, 0, err
 	}
 	pause, err = measureUpgradePause(ctx, o, m, dsn)

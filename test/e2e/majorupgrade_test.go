@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -39,14 +40,27 @@ case "$*" in *"/pgdata "*" start") while [ -e %[1]s ]; do touch %[1]s.reached; s
 exec %[2]s "$@"
 `
 
-func newUpgradeLab(t *testing.T, flags ...string) *upgradeLab {
+func findUpgradeVersions(t *testing.T) (old, next host.Tools) {
 	t.Helper()
-	next := pgtest.Tools(t)
+	next = pgtest.Tools(t)
 	old, err := host.FindTools(cmp.Or(os.Getenv("MATRIARCH_PG_BIN_OLD"), "/opt/matriarch-test/old-postgresql/bin"))
 	if err != nil || old.Version.Major() >= next.Version.Major() {
 		t.Skip("needs an older version of PostgreSQL in MATRIARCH_PG_BIN_OLD")
 	}
+	return old, next
+}
+
+func newUpgradeLab(t *testing.T, flags ...string) *upgradeLab {
+	t.Helper()
+	findUpgradeVersions(t)
 	t.Parallel()
+	return createUpgradeLab(t, flags...)
+}
+
+// createUpgradeLab is newUpgradeLab for a test that is parallel already.
+func createUpgradeLab(t *testing.T, flags ...string) *upgradeLab {
+	t.Helper()
+	old, next := findUpgradeVersions(t)
 	l := &upgradeLab{Cluster: cluster.New(t), old: old, next: next}
 	l.gate = filepath.Join(l.makeDir("gate"), "closed")
 	bin := pgtest.ToolsWith(t, old, "pg_ctl", fmt.Sprintf(gatedPgCtl, l.gate, old.Path("pg_ctl")))
@@ -58,9 +72,9 @@ func newUpgradeLab(t *testing.T, flags ...string) *upgradeLab {
 }
 
 // startOldGroup starts a group of three nodes without Citus.
-func startOldGroup(t *testing.T) *upgradeLab {
+func startOldGroup(t *testing.T, flags ...string) *upgradeLab {
 	t.Helper()
-	l := newUpgradeLab(t, "--no-citus")
+	l := newUpgradeLab(t, append(flags, "--no-citus")...)
 	l.Proxy = true
 	l.Bootstrap("n1")
 	l.Join(0, "n2", "n3")
@@ -84,6 +98,9 @@ func (l *upgradeLab) makeDir(name string) string {
 }
 
 func (l *upgradeLab) upgradeArgs(extra ...string) []string {
+	if !slices.Contains(extra, "--max-pause") { // The estimate depends on the machine's load.
+		extra = append(extra, "--max-pause", "1h")
+	}
 	return append([]string{"upgrade", "postgres", "--yes", "--to", strconv.Itoa(l.next.Version.Major())}, extra...)
 }
 
@@ -172,7 +189,7 @@ func (l *upgradeLab) removeOldDirectories() {
 // TestMajorUpgrade upgrades a group under writes, and then uses the backups of both versions.
 func TestMajorUpgrade(t *testing.T) {
 	needsPgBackRest(t)
-	l := startOldGroup(t)
+	l := startOldGroup(t, "--proxy-mode", "move")
 	runCommand(l.Cluster, l.Nodes[0], "config", "set", "backup=pgbackrest")
 	waitBackups(l.Cluster, 1)
 	switchOver(l.Cluster, l.Nodes[0], "--yes")
@@ -180,6 +197,8 @@ func TestMajorUpgrade(t *testing.T) {
 	p := l.WaitPrimary(0)
 	p.Exec("app", "CREATE UNLOGGED TABLE cache AS SELECT 7 AS n", "ALTER SYSTEM SET work_mem = '7MB'",
 		"CREATE TABLE kept WITH (autovacuum_enabled = off) AS SELECT 1 AS n")
+	l.createOrdersTable()
+	checkSessions := l.watchSessions()
 	before := l.State()
 	w := l.Write(0)
 	w.WaitAck()
@@ -187,6 +206,7 @@ func TestMajorUpgrade(t *testing.T) {
 
 	_, restoreOld, _ := strings.Cut(l.upgrade(), "matriarch bootstrap ")
 	w.WaitAck()
+	checkSessions(l.next)
 	gap, _ := w.Gap(began)
 	logDuration(t, "the outage", gap)
 	wantNumber(t, p, "SELECT n FROM cache", 7)
@@ -264,10 +284,7 @@ func TestMajorUpgradeObjections(t *testing.T) {
 	// The rehearsal finds what only pg_upgrade knows. Each version has removed some function or column of the catalog.
 	rehearse := func() cluster.Result { return p.CLI(l.upgradeArgs("--dry-run", "--drop-slots")...) }
 	wantRefusal(t, rehearse(), "In database: app public.handlers.f")
-	p.Exec("app", "DROP TABLE handlers", "CREATE VIEW outdated AS SELECT "+map[int]string{
-		14: "pg_is_in_backup()", 15: "pg_stat_get_bgwriter_timed_checkpoints()",
-		16: "pg_stat_get_bgwriter_timed_checkpoints()", 17: "wal_sync FROM pg_stat_wal",
-	}[l.old.Version.Major()])
+	p.Exec("app", "DROP TABLE handlers", "CREATE VIEW outdated AS SELECT "+removedExpressions[l.old.Version.Major()])
 	wantRefusal(t, rehearse(), `database "app", VIEW outdated: `)
 	if l.next.Version.Major() >= 18 { // The rehearsal cannot find this, because a dump repairs it.
 		p.Exec("app", "CREATE TABLE parent (n int NOT NULL)", "CREATE TABLE child () INHERITS (parent)",
@@ -297,7 +314,7 @@ func TestMajorUpgradeObjections(t *testing.T) {
 	t.Log(r.Out)
 	require.Zero(t, r.Code, r.Err)
 	require.Contains(t, r.Out, "reuses its own files", r.Err)
-	require.Contains(t, r.Out, "cannot connect for about", r.Err)
+	require.Contains(t, r.Out, "wait for about", r.Err)
 	require.Equal(t, epoch, l.GroupState(0).Epoch, r.Err)
 	l.upgrade("--drop-slots", "--trust-owners")
 	waitNumber(l.Cluster, p, "SELECT count(*) FROM places WHERE pg_indexes_size('places') > 0", 1)
@@ -323,16 +340,19 @@ func TestMajorUpgradeReturnsToOldVersion(t *testing.T) {
 		{"an operator cancelled it", func(p *cluster.Node) {
 			waitStatusCheck(l.Cluster, p, 1, "--abort")
 			var clients sync.WaitGroup
-			for _, addr := range []string{p.ToCoordinator(), p.ToWorker(), p.ToStandby()} {
+			// The clients wait until a server refuses their role. The cluster has no worker.
+			for addr, state := range map[string]string{
+				p.ToCoordinator(): "28", p.ToWorker(): "57P03", p.ToStandby(): "28",
+			} {
 				clients.Go(func() {
 					_, err := pgx.Connect(t.Context(), "postgres://unknown_role@"+addr+"/app?sslmode=disable")
-					if !strings.Contains(fmt.Sprint(err), "57P03") {
-						t.Errorf("%s: got %v, want SQLSTATE 57P03", addr, err)
+					if !strings.Contains(fmt.Sprint(err), "SQLSTATE "+state) {
+						t.Errorf("%s: got %v, want SQLSTATE %s", addr, err, state)
 					}
 				})
 			}
-			clients.Wait()
 			mustRun(t, p, "upgrade", "postgres", "--abort", "--yes")
+			clients.Wait()
 		}},
 		{"was aborted", func(p *cluster.Node) { p.Kill9(cluster.Agent); p.WaitExit(); p.Start() }},
 		{"stopped responding", func(p *cluster.Node) { p.PowerOff(); l.WaitPrimary(0, p); p.Start() }},
@@ -505,10 +525,8 @@ func TestMajorUpgradeOfAdoptedServer(t *testing.T) {
 func TestMajorUpgradeWithCitus(t *testing.T) {
 	full.Only(t)
 	needsPgBackRest(t)
+	needsCitusForBothVersions(t)
 	l := newUpgradeLab(t)
-	if len(l.old.MissingLibraries("", "citus_columnar"))+len(l.next.MissingLibraries("", "citus_columnar")) > 0 {
-		t.Skip("needs real Citus for both versions of PostgreSQL")
-	}
 	c1 := l.Bootstrap("c1")
 	l.Join(0, "c2")
 	l.Join(1, "a1", "a2")

@@ -3,7 +3,6 @@ package operate
 import (
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -25,6 +24,8 @@ func upgradePostgresCommand(f *cmdutil.Factory) *cli.Command {
 			"   matriarch upgrade postgres --to 17 --dry-run\n   matriarch upgrade postgres --to 17",
 		Flags: []cli.Flag{
 			&cli.IntFlag{Name: "to", Usage: "the new major `VERSION`", DefaultText: "none"},
+			cmdutil.DurationFlag("max-pause", "refuse if clients would wait for longer than this `TIME`",
+				upgradeops.DefaultMaxPause),
 			&cli.BoolFlag{Name: "drop-slots", Usage: "accept the loss of logical slots with unread changes"},
 			&cli.BoolFlag{Name: "trust-owners", Usage: "accept that other roles' functions may run as the superuser"},
 			&cli.BoolFlag{Name: "one-copy", Usage: "let nodes delete their old data if a clone has no room beside it"},
@@ -40,7 +41,7 @@ func upgradePostgres(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	begin := fsm.UpgradeBegin{
 		ID: upgradeops.NewID(), By: f.Ops.By, AcceptLoss: c.Bool("accept-data-loss"),
 		To: c.Int("to"), DropSlots: c.Bool("drop-slots"), TrustOwners: c.Bool("trust-owners"),
-		OneCopy: c.Bool("one-copy"),
+		OneCopy: c.Bool("one-copy"), MaxPause: c.Duration("max-pause"),
 	}
 	last := st.State.Cluster.Upgrade
 	var question string
@@ -50,6 +51,8 @@ func upgradePostgres(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return ops.BadOptionf("specify one of --to, --abort and --convert")
 	case begin.AcceptLoss && !converts:
 		return ops.BadOptionf("--accept-data-loss applies only to --convert")
+	case begin.MaxPause <= 0:
+		return ops.BadOptionf("--max-pause must be greater than 0")
 	case aborts:
 		return abortUpgrade(c, f, st)
 	case converts:
@@ -70,7 +73,22 @@ func upgradePostgres(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err := upgradeops.Begin(c.Context, f.Ops, st.State, begin); err != nil {
 		return err
 	}
+	defer reportEndedSessions(c, f)
 	return awaitUpgrade(c, f, begin.ID, begin.To)
+}
+
+// reportEndedSessions lists the proxies' sessions that have not survived the last upgrade, or its abort.
+func reportEndedSessions(c *cli.Context, f *cmdutil.Factory) {
+	st, err := ops.ReadCluster(c.Context, f.Ops)
+	if err != nil {
+		return
+	}
+	if u := st.State.Cluster.Upgrade; u.HasOrderedStop && !u.IsRunning() {
+		text := upgradeops.DescribeUnmovableSessions(c.Context, f.Ops, st.State, "Ended", u.OperationID())
+		for line := range strings.Lines(strings.TrimPrefix(text, "\n")) {
+			f.Ops.Notify(strings.TrimSuffix(line, "\n"))
+		}
+	}
 }
 
 // planUpgrade checks all nodes, and returns the description that the operator confirms.
@@ -78,13 +96,10 @@ func planUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.U
 	s := st.State
 	f.Ops.Notifyf("checking every node, and rehearsing the upgrade with a copy of the schema")
 	plans, err := upgradeops.Check(c.Context, f.Ops, s, begin)
-	var outage time.Duration
-	for _, p := range plans {
-		outage = max(outage, p.Outage)
-	}
-	lines := []string{fmt.Sprintf("PostgreSQL %d will be upgraded to %d. All sessions end, and clients cannot connect "+
-		"for about %s; the rehearsal had no large objects, which add to that.",
-		s.MajorVersion(0), begin.To, fsm.FormatDuration(outage))}
+	lines := []string{fmt.Sprintf("PostgreSQL %d will be upgraded to %d. Clients of the proxy wait for about %s, and "+
+		"other sessions end; the rehearsal had no large objects, which add to that time.",
+		s.MajorVersion(0), begin.To, fsm.FormatDuration(upgradeops.EstimatePause(plans))) +
+		upgradeops.DescribeUnmovableSessions(c.Context, f.Ops, s, "Would end", "")}
 	if warning := pgformat.DescribeUntested(begin.To); warning != "" {
 		lines = append(lines, "Warning: "+warning+".")
 	}
@@ -114,6 +129,7 @@ func planConversion(st view.Status, name string, begin *fsm.UpgradeBegin) (strin
 		return "", ops.Refusef("the cluster has no node %q:\nHINT: see 'matriarch list'", name)
 	}
 	begin.Standby = n.ID
+	begin.MaxPause = 0 // The group has no primary, and so no sessions.
 	begin.To = st.State.Cluster.UpgradedTo
 	loss := "Only the contents of unlogged tables are lost."
 	if st.State.Groups[n.Group].HasOpenedSinceUpgrade() {

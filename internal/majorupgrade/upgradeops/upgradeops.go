@@ -63,7 +63,7 @@ func Check(ctx context.Context, r *ops.Runner, s *fsm.State, begin fsm.UpgradeBe
 	for _, p := range plans {
 		errs = append(errs, p.objections...)
 	}
-	return plans, errlist.Join(errs...)
+	return plans, errlist.Join(append(errs, checkPause(plans, begin.MaxPause))...)
 }
 
 // restartTime is about how long the primaries take to stop, and to open again.

@@ -54,6 +54,7 @@ type Routes struct {
 	// TTL is how long the proxy accepts new clients without an agent.
 	TTL              time.Duration `json:"ttl"`
 	ToleratedSilence time.Duration `json:"tolerated_silence,omitempty"`
+	UpgradeWaitLimit time.Duration `json:"upgrade_wait_limit,omitempty"`
 	// Certificates is empty if all sessions pass through.
 	Certificates proxy.CertificateFiles `json:"certificates,omitzero"`
 }

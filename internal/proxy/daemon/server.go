@@ -244,6 +244,12 @@ func (s *server) ToleratedSilence() time.Duration {
 	return s.routes.ToleratedSilence
 }
 
+func (s *server) UpgradeWaitLimit() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.routes.UpgradeWaitLimit
+}
+
 func (s *server) Changed() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -107,6 +107,9 @@ func HandleCalls(
 			r.Group)) {
 			return proxy.HoldResult{}, errors.New("the request must name an operation, and only a member as candidate")
 		}
+		if r.Group == fsm.NoGroup {
+			return p.holdAllGroups(ctx, s, r)
+		}
 		r.CandidateAddr = s.Nodes[r.Candidate].Postgres
 		return p.Hold(ctx, r)
 	})

@@ -105,11 +105,13 @@ func (ts *targets) Stopping(ctx context.Context, t proxy.Target) bool {
 		return false
 	}
 	group := ts.state().Nodes[t.Node].Group
-	if op := ts.state().Groups[group].Op; op.BlocksClients() && !ts.isInLongCheck(op) {
+	op, isUpgradePausing := ts.state().Groups[group].Op, ts.state().Cluster.Upgrade.Phase == fsm.UpgradePausing
+	if op.BlocksClients() && !ts.isInLongCheck(op) || isUpgradePausing {
 		ts.catchUp(ctx)
 	}
-	g := ts.state().Groups[group]
-	return g.Op.IsDemoting(t.Epoch) || !g.HasHolder() || g.Epoch != t.Epoch
+	s := ts.state()
+	g := s.Groups[group]
+	return g.Op.IsDemoting(t.Epoch) || s.Cluster.Upgrade.Demotes(g) || !g.HasHolder() || g.Epoch != t.Epoch
 }
 
 // isInLongCheck reports whether an operation has been waiting for a checkpoint for some time. It may wait for many more
@@ -161,6 +163,7 @@ func (ts *targets) run(ctx context.Context) error {
 			ts.publish(daemon.Routes{
 				Incarnation: s.Cluster.Incarnation, Index: s.Index, Targets: lists, TTL: s.Cluster.Settings.TTL,
 				Certificates: certificates, ToleratedSilence: s.Cluster.Settings.ToleratedSilence(),
+				UpgradeWaitLimit: findUpgradeWaitLimit(s),
 			})
 		} else if ts.withdrawal.isStale {
 			ts.withdrawUnusable(ctx, map[proxy.Kind][]proxy.Target{}) // This node cannot learn of any server.
@@ -238,6 +241,7 @@ func (ts *targets) computeTargets(s *fsm.State, now time.Time) map[proxy.Kind][]
 		}
 	}
 	ts.openSince = open
+	applyUpgrade(s, lists)
 	return lists
 }
 

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -261,7 +260,7 @@ func (s state) restoreStatements(b backend) error {
 		switch before := s.Statements[i].Described; {
 		case r.err != nil:
 			err = cmp.Or(err, s.Statements[i].checkValid(r))
-		case bytes.Equal(r.Columns, before.Columns) && slices.Equal(r.ParameterTypes, before.ParameterTypes):
+		case hasSameColumns(r.Columns, before.Columns) && slices.Equal(r.ParameterTypes, before.ParameterTypes):
 		case s.Statements[i].Name == "": // See checkValid.
 			_, closeErr := b.run(request{&pgproto3.Close{ObjectType: 'S'}})
 			err = cmp.Or(err, closeErr)
