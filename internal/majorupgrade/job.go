@@ -139,6 +139,7 @@ func (j *Job) Run(ctx context.Context) error {
 		case u.ID != removedDeltaID && isDeltaObsolete(s, j.Env.Group()):
 			removedDeltaID = u.ID
 			err = j.Converter.RemoveDelta()
+		case u.AwaitsResume: // A failed attempt to resume the clients changes no state, and must be repeated.
 		case major == 0 || s.Groups[j.Env.Group()].Former.SystemID == "":
 			return poll.UntilNotified
 		case time.Since(unregisteredAt) < time.Minute:
