@@ -1,5 +1,10 @@
 package fsm
 
+import "time"
+
+// MaxCommitWait is how long commits may wait for a disk or a standby before that counts as an outage.
+const MaxCommitWait = 10 * time.Second
+
 // ClientProbe is the result of a primary's latest client probe. In that probe, an ordinary role logs in to one managed
 // database and checks that it may write. On a Citus coordinator it also queries every worker. The zero value means that
 // there is no recent result. No failover depends on the result, because a database's owner can make a probe fail.

@@ -505,6 +505,24 @@ var RelinkFailed = coded.Declare1(conditionCode("relink_failed", "action-fails")
 	return "the standby needs a clone, because it could not reuse its files after the major upgrade: " + string(cause)
 })
 
+// CommitsHang is reported by a primary whose WAL has waited for MaxCommitWait to be flushed or acknowledged.
+var CommitsHang = coded.Declare1(conditionCode("commits_hang", "commits-hang"), func(waitsForDisk arg[bool]) string {
+	return fmt.Sprintf("commits wait more than %s for %s", FormatDuration(MaxCommitWait),
+		choose(waitsForDisk, "the primary's disk", "a synchronous standby"))
+})
+
+// These conditions concern the sessions of applications. They quote no statement and no client's address.
+var (
+	// LockQueue names the session at the head of a queue. The argument login has its role and its database.
+	LockQueue = coded.Declare2(conditionCode("lock_queue", "lock-queue"), func(pid arg[int], login arg[string]) string {
+		session := "the session with process ID " + string(pid) + choose(login, " ("+string(login)+")", "")
+		return choose(pid, session, "a prepared transaction") + " keeps many sessions waiting for locks"
+	})
+	ConnectionsLow = coded.Declare1(conditionCode("connections_low", "connections-low"), func(limit arg[int]) string {
+		return fmt.Sprintf("most of the %s connections that max_connections leaves to applications are in use", limit)
+	})
+)
+
 // StandbysAbsent is reported by a primary that must not commit alone, and whose synchronous standbys are all missing or
 // stand still.
 var StandbysAbsent = coded.Declare0(conditionCode("standbys_absent", "commits-wait"),

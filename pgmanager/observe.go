@@ -5,6 +5,7 @@ import (
 	_ "embed"
 	"errors"
 	"fmt"
+	"regexp"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -77,6 +78,7 @@ type Observation struct {
 	OldestWaitingCommit string
 	// SnapshotXmax is the transaction ID after the highest one that has ended.
 	SnapshotXmax int64
+	Sessions     SessionCounts
 
 	SystemID        string
 	Version         pgformat.Version
@@ -89,6 +91,13 @@ type Observation struct {
 	isBlocked      bool         // another session of Matriarch waits for a lock
 
 	maxSenders, maxConnections int
+}
+
+// SessionCounts counts the sessions of a server's clients.
+type SessionCounts struct {
+	Open            int
+	Limit           int // max_connections without the reserved connections
+	WaitingForLocks int // Waits for advisory locks are not counted.
 }
 
 // Receiver describes the walreceiver of a standby, as pg_stat_wal_receiver shows it.
@@ -240,6 +249,7 @@ type observedRow struct {
 	flush         fsm.LSN
 	segmentSize   uint64
 	loadedAt      time.Time // when the session last loaded the configuration files
+	lockHolder    *int      // the process that keeps many sessions waiting, or 0 for a prepared transaction
 }
 
 // openSession opens the monitoring session if necessary, and keeps its statements out of the server's log.
@@ -277,7 +287,7 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &o.Version,
 		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots, &o.OldestPrepared,
 		&o.OldestWaitingCommit, &o.InsertLSN, &o.isBlocked, &r.loadedAt, &o.maxSenders, &o.maxConnections,
-		&o.SnapshotXmax)
+		&o.SnapshotXmax, &o.Sessions.Open, &o.Sessions.Limit, &o.Sessions.WaitingForLocks, &r.lockHolder)
 	if err != nil {
 		return o, err
 	}
@@ -288,6 +298,9 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 	if err != nil {
 		return o, err
 	}
+	if r.lockHolder != nil {
+		o.Conditions.Add(fsm.LockQueue.With(*r.lockHolder, extractLogin(host.ReadProcessTitle(*r.lockHolder))))
+	}
 	if err := m.fillPosition(&o, r); err != nil {
 		return o, err
 	}
@@ -296,6 +309,18 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 	}
 	m.loss.recordFlushed(o)
 	return o, m.loss.trackCheckpoint(o, r.checkpointLSN)
+}
+
+// sessionTitle matches a session's process title: the cluster_name, the role and the database, and the client.
+var sessionTitle = regexp.MustCompile(`^postgres: (?:[^:]+: )?(.+?) (?:\[local\]|\S+\(\d+\))(?: |$)`)
+
+// extractLogin returns the role and the database in a process title, or "". Looking up these names would need catalogs
+// that may be locked.
+func extractLogin(title string) string {
+	if parts := sessionTitle.FindStringSubmatch(title); parts != nil {
+		return parts[1]
+	}
+	return ""
 }
 
 // WALProgress returns the timeline, segment size and positions that package pgwal needs to read a standby's WAL files.

@@ -1,8 +1,11 @@
 -- This query reads no table or view, because any role could block it by queueing for a lock on one.
 WITH activity AS MATERIALIZED (
   SELECT pid, application_name, backend_type, wait_event_type, wait_event, xact_start, backend_xid, usesysid,
-    client_addr
-  FROM pg_stat_get_activity(NULL))
+    client_addr, query_start
+  FROM pg_stat_get_activity(NULL)),
+-- Programs wait for advisory locks on purpose, as in the election of a job queue's leader.
+lock_waiters AS MATERIALIZED (
+  SELECT pid, query_start FROM activity WHERE wait_event_type = 'Lock' AND wait_event <> 'advisory')
 SELECT
   pg_is_in_recovery(),
   coalesce((pg_last_wal_receive_lsn() - '0/0'::pg_lsn)::int8, 0),
@@ -61,5 +64,20 @@ SELECT
   pg_conf_load_time(),
   current_setting('max_wal_senders')::int4,
   current_setting('max_connections')::int4,
-  pg_snapshot_xmax(pg_current_snapshot())::text::int8
+  pg_snapshot_xmax(pg_current_snapshot())::text::int8,
+  (SELECT count(*) FROM activity WHERE backend_type = 'client backend'),
+  current_setting('max_connections')::int4 - current_setting('superuser_reserved_connections')::int4
+    - coalesce(current_setting('reserved_connections', true)::int4, 0),
+  (SELECT count(*) FROM lock_waiters),
+  -- This is the process whose transaction is 10 s old, and which keeps five statements waiting that are 2 s old.
+  -- pg_blocking_pids locks the whole lock table, so it is called only then, and only for the 20 oldest statements.
+  CASE WHEN (SELECT count(*) FROM lock_waiters WHERE query_start < now() - interval '2 s') >= 5 THEN (
+    WITH RECURSIVE direct AS MATERIALIZED (
+      SELECT pid AS waiter, unnest(pg_blocking_pids(pid)) AS blocker
+      FROM (SELECT pid FROM lock_waiters ORDER BY query_start LIMIT 20) oldest),
+    indirect AS (
+      TABLE direct UNION SELECT i.waiter, d.blocker FROM indirect i JOIN direct d ON d.waiter = i.blocker)
+    SELECT blocker FROM indirect LEFT JOIN activity ON pid = blocker
+    WHERE blocker NOT IN (SELECT pid FROM lock_waiters) AND coalesce(xact_start < now() - interval '10 s', true)
+    GROUP BY blocker, xact_start HAVING count(DISTINCT waiter) >= 5 ORDER BY xact_start, blocker LIMIT 1) END
 FROM pg_control_checkpoint() c, pg_control_recovery() r, pg_control_system() s, pg_control_init() i

@@ -8,12 +8,16 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
+	"matriarch/fsm"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -229,4 +233,44 @@ func TestServerLog(t *testing.T) {
 	if got := pgtest.Value[string](p, "SHOW logging_collector"); got != "off" {
 		t.Errorf("the collector is %s", got)
 	}
+}
+
+func TestObservationNamesTheHeadOfALockQueue(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE TABLE public.t (n int)")
+	var waiters sync.WaitGroup
+	defer waiters.Wait()
+	connect := func() *pgx.Conn {
+		c, err := p.Sessions.Connect(t.Context(), func(cfg *pgx.ConnConfig) {
+			cfg.RuntimeParams["application_name"] = "shop"
+		})
+		p.Must(err)
+		return c
+	}
+	startWaiter := func(sql string) {
+		c := connect()
+		waiters.Go(func() {
+			defer pgxutil.Close(c)
+			_, _ = c.Exec(t.Context(), sql) // The statement only has to wait.
+		})
+	}
+	holder := connect()
+	defer pgxutil.Close(holder)
+	_, err := holder.Exec(t.Context(), "BEGIN; SELECT pg_advisory_lock(1); TABLE public.t")
+	p.Must(err)
+	startWaiter("SELECT pg_advisory_lock(1)")
+	startWaiter("ALTER TABLE public.t ADD note text")
+	p.Eventually("has a waiter", func(o pgmanager.Observation) bool { return o.Sessions.WaitingForLocks == 1 })
+	for range 4 {
+		startWaiter("TABLE public.t")
+	}
+	o := p.Eventually("has a queue", func(o pgmanager.Observation) bool { return o.Conditions.Has(fsm.LockQueue) })
+	login := holder.Config().User + " " + holder.Config().Database
+	require.Equal(t, fsm.LockQueue.With(int(holder.PgConn().PID()), login), o.Conditions.Find(fsm.LockQueue))
+	require.Equal(t, 5, o.Sessions.WaitingForLocks)
+	require.GreaterOrEqual(t, o.Sessions.Open, 7)
+	require.Equal(t, pgtest.Value[int](p, "SELECT current_setting('max_connections')::int - 3"), o.Sessions.Limit)
+	log, err := os.ReadFile(p.Host.ServerLogFile)
+	p.Must(err)
+	require.Regexp(t, strings.ReplaceAll(login, " ", "@")+` LOG:  process \d+ still waiting for`, string(log))
 }

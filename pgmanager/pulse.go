@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"matriarch/fsm"
 )
 
 // pulseSQL returns a text that changes when the server writes or replays WAL, reloads, or changes its replication. It
@@ -59,5 +61,5 @@ func (m *Monitor) queryIfChanged(ctx context.Context) (Observation, error) {
 // isWaitingForClients reports whether the server has no work in progress whose end the pulse could miss.
 func (o Observation) isWaitingForClients() bool {
 	isFollowing := o.Settled && o.hasAllWAL() && (o.Receiver == nil || o.Receiver.HasMessage)
-	return isFollowing && o.OldestWaitingCommit == "" && !o.isBlocked
+	return isFollowing && o.OldestWaitingCommit == "" && !o.isBlocked && !o.Conditions.Has(fsm.LockQueue)
 }

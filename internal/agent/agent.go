@@ -117,6 +117,7 @@ type Agent struct {
 	jobs      jobRunner
 	observed  Observation // the latest observation
 	senders   senderTracker
+	commits   commitTracker
 	reconnect reconnectTracker
 	trial     trialTracker
 	route     routeTracker

@@ -39,6 +39,7 @@ type Observation struct {
 	ReceiveLSN fsm.LSN
 	ApplyDelay string // a standby's recovery_min_apply_delay, or empty
 	Replay     Replay
+	Sessions   Sessions
 
 	PendingRestart []string // the parameters whose change takes effect only after a restart
 	IsPendingStale bool     // PendingRestart was computed before the last reload.
@@ -47,6 +48,13 @@ type Observation struct {
 	SyncResets     uint64   // how often an ALTER SYSTEM SET synchronous_standby_names was undone; 0 if unknown
 
 	SetAsidePaths []string // the old data directories and WAL that were kept instead of being deleted
+}
+
+// Sessions counts the sessions of a server's clients.
+type Sessions struct {
+	Open            int `json:"open"`
+	Limit           int `json:"limit"` // max_connections without the reserved connections
+	WaitingForLocks int `json:"waiting_for_locks"`
 }
 
 // Replay describes the progress of WAL replay on a standby.
@@ -112,6 +120,7 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	}
 	v.RunsExpiredTrial = a.trial.needsRestart(v, a.observed)
 	v.PG.Senders = a.senders.update(v, g, a.observed)
+	a.commits.update(a.observed, g.Sync.Target(), v.Sentinel.Primary || v.Sentinel.InMaintenance)
 	missing := a.MissingMembers()
 	for i, sender := range v.PG.Senders {
 		_, v.PG.Senders[i].IsNodeMissing = missing[sender.Node]

@@ -1,7 +1,9 @@
 package agent
 
 import (
+	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -33,5 +35,49 @@ func TestShowsStall(t *testing.T) {
 		"a commit waits for the replay": {busy, observe(30, 30, 30, "x"), true},
 	} {
 		require.Equal(t, tc.want, showsStall(tc.previous, tc.now), name)
+	}
+}
+
+func TestCommitTracker(t *testing.T) {
+	const second = 1 << 20 // the WAL of one second
+	for name, tc := range map[string]struct {
+		edit       func(o *Observation)
+		isDiskSlow bool
+		want       fsm.Condition
+	}{
+		"one standby keeps up": {edit: func(o *Observation) { o.PG.Senders[0].Flush = second }},
+		"both are 5 s behind": {edit: func(o *Observation) {
+			o.PG.Senders[0].Flush -= 5 * second
+			o.PG.Senders[1].Flush -= 5 * second
+		}},
+		"both advance too slowly": {edit: func(o *Observation) {
+			o.PG.Senders[0].Flush /= 4
+			o.PG.Senders[1].Flush /= 8
+		}, want: fsm.CommitsHang.With(false)},
+		"no commit waits for them": {edit: func(o *Observation) { o.PG.Senders, o.OldestWaitingCommit = nil, "" }},
+		"both have just disconnected": {edit: func(o *Observation) {
+			if o.Inserted > 28*second {
+				o.PG.Senders = nil
+			}
+		}},
+		"the disk is slow": {
+			edit: func(o *Observation) { o.Flushed.LSN /= 4 }, isDiskSlow: true, want: fsm.CommitsHang.With(true),
+		},
+		"a transaction is open": {edit: func(o *Observation) { o.Flushed.LSN = second }},
+	} {
+		var tracker commitTracker
+		for i := 10; i <= 30; i++ {
+			end := fsm.LSN(i * second)
+			o := Observation{
+				At: time.Unix(int64(i), 0), Inserted: end, Flushed: fsm.WALPosition{LSN: end},
+				OldestWaitingCommit: fmt.Sprint(i), // Impatient clients give up every second.
+				PG: decide.Postgres{
+					Reachable: true, Senders: []decide.Sender{{Node: "a", Flush: end}, {Node: "b", Flush: end}},
+				},
+			}
+			tc.edit(&o)
+			tracker.update(o, fsm.NewSyncSet(1, "a", "b"), true)
+		}
+		require.Equal(t, tc.want, tracker.condition(tc.isDiskSlow), name)
 	}
 }

@@ -50,6 +50,7 @@ const (
 	reasonReplay      = "only on the primary, so that nothing delays its promotion"
 	reasonGenerated   = "Matriarch generates this file, with the content of the existing one"
 	reasonLostClient  = "the session of a client that has vanished must release its locks"
+	reasonLockWaits   = "the log shows who has waited for a lock"
 	reasonAddress     = "the value comes from Matriarch's configuration file"
 )
 
@@ -59,6 +60,7 @@ var changeReasons = map[string]string{
 	"listen_addresses": reasonAddress, "port": reasonAddress, "unix_socket_directories": reasonAddress,
 	"tcp_keepalives_idle": reasonLostClient, "tcp_keepalives_interval": reasonLostClient,
 	"tcp_keepalives_count": reasonLostClient, "client_connection_check_interval": reasonLostClient,
+	"log_line_prefix": reasonLockWaits, "log_lock_waits": reasonLockWaits,
 
 	"ssl_crl_file":                 "Matriarch revokes the certificates of removed nodes",
 	"primary_conninfo":             reasonReplication,

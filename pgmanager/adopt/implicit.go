@@ -5,9 +5,10 @@ import "matriarch/pgmanager/pgformat"
 // adjustImplicitParameters corrects the kept parameters for values that the user has not chosen for the whole cluster.
 // The map values has the server's effective settings, and configured has those that the user has set.
 func (ad *Adopter) adjustImplicitParameters(kept, values, configured map[string]string) {
-	// Matriarch's defaults for these parameters allow more than PostgreSQL's, or are faster.
+	// Matriarch's defaults for these parameters allow or log more than PostgreSQL's, or are faster.
 	for _, name := range []string{
 		"wal_level", "max_replication_slots", "max_worker_processes", pgformat.SyncMethodSetting,
+		"log_line_prefix", "log_lock_waits",
 	} {
 		if _, isConfigured := configured[name]; !isConfigured {
 			delete(kept, name)

@@ -369,6 +369,8 @@ func (s Settings) Managed() map[string]string {
 
 		"log_destination":   "stderr",
 		"logging_collector": "off",
+		"log_line_prefix":   "%m [%p] %q%u@%d ",
+		"log_lock_waits":    "on",
 	}
 	for k, v := range s.normalizedParameters() {
 		if forbidden[k].why == "" && namePattern.MatchString(k) && (s.StaysStandby || !IsStandbyOnly(k, v)) {

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/poll"
 )
 
 var (
@@ -30,6 +31,8 @@ type clientFixture struct {
 	probe  atomic.Pointer[fakeProbe] // If it is nil, probes succeed.
 	probes atomic.Int32
 	signs  atomic.Value // the string that ReadFaultSigns returns; at first empty
+
+	mustCommit atomic.Bool
 }
 
 func withClientProber(t *testing.T, body func(*clientFixture)) {
@@ -43,7 +46,7 @@ func withClientProber(t *testing.T, body func(*clientFixture)) {
 					return (*probe)(ctx, database, onStep)
 				}
 				return fsm.ProbeFailure{}
-			}, func() bool { return false }, func() {}, slog.New(slog.DiscardHandler))
+			}, f.mustCommit.Load, func() {}, slog.New(slog.DiscardHandler))
 		f.signs.Store("")
 		f.ReadFaultSigns = func(context.Context) string { return f.signs.Load().(string) }
 		f.OnFaultSign = func() {}
@@ -294,5 +297,23 @@ func TestClientProberReportsWhetherAllDatabasesAreReadOnly(t *testing.T) {
 		f.failWith(unmanaged)
 		f.SetTarget(ClientTarget{Epoch: firstEpoch})
 		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: unmanaged})
+	})
+}
+
+func TestSlowCommitFailsOnlyAfterMaxCommitWait(t *testing.T) {
+	withClientProber(t, func(f *clientFixture) {
+		commitIn := func(d time.Duration) {
+			f.setProbe(func(ctx context.Context, _ string, onStep func(fsm.ProbeStep)) fsm.ProbeFailure {
+				onStep(fsm.ProbeWrite)
+				poll.Sleep(ctx, d)
+				return fsm.ProbeFailure{}
+			})
+		}
+		f.mustCommit.Store(true)
+		commitIn(8 * time.Second)
+		f.expectSuccessFor(2 * time.Minute)
+		commitIn(time.Hour)
+		time.Sleep(2 * time.Minute)
+		require.Equal(t, fsm.ProbeWrite, f.Result().Failure.Step)
 	})
 }

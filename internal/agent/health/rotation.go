@@ -52,6 +52,8 @@ type runningProbe struct {
 	step   atomic.Value // the current fsm.ProbeStep
 	done   chan struct{}
 	result fsm.ProbeFailure // valid once done is closed
+	// commits is set if the probe commits a transaction.
+	commits bool
 }
 
 func newRotation(prober *ClientProber, target ClientTarget) *rotation {
@@ -220,25 +222,37 @@ func (r *rotation) forgetEndedProbes() {
 }
 
 // probe probes a database, or waits for its earlier probe if that still runs. It returns a failure without an error
-// message if the probe does not end within clientProbeTimeout.
+// message if the probe does not end within clientProbeTimeout, or its commit within fsm.MaxCommitWait.
 func (r *rotation) probe(ctx context.Context, database string) fsm.ProbeFailure {
 	r.forgetEndedProbes()
 	p := r.running[database]
 	if p == nil {
-		p = &runningProbe{done: make(chan struct{})}
+		p = &runningProbe{done: make(chan struct{}), commits: r.prober.commitsMayHang()}
 		p.step.Store(fsm.ProbeLogin)
 		r.running[database] = p
 		go func() {
 			defer close(p.done)
 			onStep := func(s fsm.ProbeStep) { p.step.Store(s) }
-			p.result = r.prober.probe(ctx, database, r.prober.commitsMayHang(), onStep)
+			p.result = r.prober.probe(ctx, database, p.commits, onStep)
 		}()
 	}
-	select {
-	case <-p.done:
+	hasEnded := p.await(ctx, clientProbeTimeout)
+	if !hasEnded && p.commits && p.step.Load() == fsm.ProbeWrite {
+		hasEnded = p.await(ctx, fsm.MaxCommitWait-clientProbeTimeout)
+	}
+	if hasEnded {
 		return p.result
-	case <-time.After(clientProbeTimeout):
-	case <-ctx.Done():
 	}
 	return fsm.ProbeFailure{Database: database, Step: p.step.Load().(fsm.ProbeStep)}
+}
+
+// await reports whether the probe ends within the timeout.
+func (p *runningProbe) await(ctx context.Context, timeout time.Duration) bool {
+	select {
+	case <-p.done:
+		return true
+	case <-time.After(timeout):
+	case <-ctx.Done():
+	}
+	return false
 }

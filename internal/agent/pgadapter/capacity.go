@@ -3,6 +3,7 @@ package pgadapter
 import (
 	"strconv"
 	"strings"
+	"sync/atomic"
 
 	"matriarch/fsm"
 	"matriarch/fsm/coded"
@@ -31,4 +32,22 @@ func checkReplicationLimits(cfg host.Config, t agent.Topology) (found fsm.Condit
 		}
 	}
 	return found
+}
+
+// connectionWatch warns when 90 % of the connections are in use. It keeps warning until fewer than 80 % are, because
+// each change of the warning is a write to the Raft log.
+type connectionWatch struct{ isWarning atomic.Bool }
+
+// check returns fsm.ConnectionsLow or the zero Condition.
+func (w *connectionWatch) check(s agent.Sessions) fsm.Condition {
+	percent := 90
+	if w.isWarning.Load() {
+		percent = 80
+	}
+	isLow := s.Limit > 0 && 100*s.Open >= percent*s.Limit
+	w.isWarning.Store(isLow)
+	if isLow {
+		return fsm.ConnectionsLow.With(s.Limit)
+	}
+	return fsm.Condition{}
 }

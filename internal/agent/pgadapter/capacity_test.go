@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/coded"
 	"matriarch/internal/agent"
@@ -17,4 +19,13 @@ func TestLowLimitInNodeFileIsReported(t *testing.T) {
 	if got := checkReplicationLimits(cfg, topology); !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
+}
+
+func TestConnectionWarningDoesNotFlap(t *testing.T) {
+	var w connectionWatch
+	var got []bool
+	for _, open := range []int{85, 90, 85, 79, 85} {
+		got = append(got, w.check(agent.Sessions{Open: open, Limit: 100}).Is(fsm.ConnectionsLow))
+	}
+	require.Equal(t, []bool{false, true, true, false, false}, got)
 }

@@ -37,6 +37,7 @@ type Observer struct {
 	subscriptions *SubscriptionKeeper
 	indexes       *IndexRebuilder
 	host          *HostKeeper
+	connections   connectionWatch
 }
 
 // identifyData identifies the data directory. A directory that was intact keeps its identity while a shortage of
@@ -132,6 +133,8 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	out.Slots = translateSlots(o.Slots)
 	out.Flushed = o.Flushed
 	out.SyncResets = o.SyncResets
+	out.Sessions = agent.Sessions(o.Sessions)
+	out.Conditions.Add(ob.connections.check(out.Sessions))
 	ob.forecast.Refresh(ctx)
 	if sample := ob.forecast.Latest(); sample != nil {
 		out.Conditions.Add(sample.CheckSlots(out.Slots)...)
