@@ -171,7 +171,7 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 	case newLeader && w.previousLeaderContact.IsZero():
 		change.isLowerBound = true
 		add(w.leadingSince, fsm.EventLeaderElected)
-	case silent:
+	case silent, newLeader && h.Reason.Has(fsm.ReasonHolderRebooted):
 		add(w.previousLeaderContact, fsm.EventLastLeaderContact)
 		add(w.leadingSince, fsm.EventLeaderElected)
 	case newLeader && h.Kind == fsm.EventReleased && !was.Failsafe &&

@@ -102,6 +102,13 @@ func TestStopwatch(t *testing.T) {
 			w.onTermBegin(w.now, time.Time{})
 			w.apply(100, release)
 		}, "at least, 0 fenced R110, 41500 leader_elected, 41600 released R115", 41900},
+		"the primary's host returns with the majority": {func(w *timedNode) {
+			w.apply(35_000, fsm.Tick{})
+			w.onTermBegin(w.now, time.Time{})
+			w.apply(1000, fsm.Revoke{
+				Epoch: epoch(1), Early: true, Rule: "C125", Reason: fsm.ReasonHolderRebooted.With("a"),
+			})
+		}, "at least, 0 last_leader_contact, 35000 leader_elected, 36000 revoked C125", 36300},
 		"stopped manually during maintenance": {func(w *timedNode) {
 			w.becomeEstablishedLeader()
 			during, g := fsm.NewState(), w.s.Groups[0]
