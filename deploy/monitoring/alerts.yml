@@ -757,6 +757,36 @@ groups:
           next: "check the other site and the link; only if that site is lost: matriarch site failover"
           runbook: matriarch runbook site-lost
           page: *group_page
+      - alert: MatriarchCommitsHang
+        expr: max by (scope, group, member) (matriarch_problem{code="commits-hang"}) == 1
+        for: 15s
+        labels: { severity: page, code: commits-hang, grade: down }
+        annotations:
+          summary: "Commits on {{ $labels.member }} hang"
+          description: "Commits wait more than 10 seconds for the primary's disk or for a synchronous standby."
+          next: "reduce the load, or repair the slow disk or link: matriarch runbook slow-disk"
+          runbook: matriarch runbook slow-disk
+          page: *group_page
+      - alert: MatriarchLockQueue
+        expr: max by (scope, group, member) (matriarch_problem{code="lock-queue"}) == 1
+        for: 15s
+        labels: { severity: page, code: lock-queue, grade: risk }
+        annotations:
+          summary: "A transaction on {{ $labels.member }} keeps many sessions waiting"
+          description: "At least five statements wait for its locks. 'matriarch status' names its session."
+          next: "look at that transaction, and end it: matriarch runbook blocked-sessions"
+          runbook: matriarch runbook blocked-sessions
+          page: *group_page
+      - alert: MatriarchConnectionsLow
+        expr: max by (scope, group, member) (matriarch_problem{code="connections-low"}) == 1
+        for: 1m
+        labels: { severity: ticket, code: connections-low, grade: note }
+        annotations:
+          summary: "Most connections of {{ $labels.member }} are in use"
+          description: "New clients are refused once max_connections is used up."
+          next: "find out who uses the connections: matriarch runbook blocked-sessions"
+          runbook: matriarch runbook blocked-sessions
+          page: *group_page
       - alert: MatriarchClientsFail
         expr: max by (scope, group, member) (matriarch_problem{code="clients-fail"}) == 1
         for: 15s

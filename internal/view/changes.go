@@ -58,20 +58,23 @@ type Step struct {
 // IsWait reports whether the election is waiting in this step. Text then says why.
 func (s Step) IsWait() bool { return s.Kind == eventLabels[fsm.EventElectionWaiting] }
 
-// Gap returns how long clients could not write during the change of primary, as text such as "1840 ms". It returns ""
-// if the outage was not measured.
+// minLowerBound is the least lower bound of an outage that is shown. Detecting a failure can take that long, so a
+// smaller one may be a fraction of the truth.
+const minLowerBound = 10 * time.Second
+
+// Gap returns how long clients could not write during the change of primary, as text such as "1840 ms" or "at least
+// 38 s". It returns "" if that is unknown.
 func (c Change) Gap() string {
-	text := fmt.Sprintf("%d ms", c.GapMS)
-	if c.GapMS >= 100_000 {
-		text = fsm.FormatDuration(time.Duration(c.GapMS/1000) * time.Second)
-	}
+	gap := time.Duration(c.GapMS) * time.Millisecond
 	switch {
-	case !c.Timed:
+	case c.AtLeast && gap >= minLowerBound:
+		return "at least " + Span(gap)
+	case c.AtLeast || !c.Timed:
 		return ""
-	case c.AtLeast:
-		return "at least " + text
+	case gap >= 100*time.Second:
+		return fsm.FormatDuration(gap.Truncate(time.Second))
 	}
-	return text
+	return fmt.Sprintf("%d ms", c.GapMS)
 }
 
 // IsFailover reports whether another member has replaced a primary that failed, or that an operator has failed over.
@@ -104,11 +107,12 @@ func Changes(s *fsm.State) []Change {
 
 // ChangesOf lists the changes of primary of one group, oldest first.
 func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
-	kind, by := Unplanned, ""  // These two variables describe the next change of primary.
-	wasStopped := false        // Matriarch itself stopped the former primary.
-	hasRebooted := false       // The former primary stopped cleanly, and was elected again.
-	var stoppedNode fsm.NodeID // the former primary, if its whole node was stopped
-	var previous fsm.Event     // the last step
+	kind, by := Unplanned, ""       // These two variables describe the next change of primary.
+	wasStopped := false             // Matriarch itself stopped the former primary.
+	hasRebooted := false            // The former primary stopped cleanly, and was elected again.
+	var stoppedNode fsm.NodeID      // the former primary, if its whole node was stopped
+	var previous fsm.Event          // the last step
+	var recorded []fsm.HistoryEntry // the steps of the last change
 	for _, h := range s.History[g] {
 		switch {
 		case h.Kind == fsm.EventRestoreFinal:
@@ -143,7 +147,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		if len(out) == 0 || out[len(out)-1].Done {
 			out = append(out, newChange(s, g, h, kind, by))
 			wasStopped = h.Kind == fsm.EventReleased && isOrderlyStop(h.Reason)
-			stoppedNode = ""
+			stoppedNode, recorded = "", nil
 			if h.Reason.Has(fsm.ReasonNodeStopping) {
 				stoppedNode = h.Node
 			}
@@ -154,7 +158,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 			hasLeftLease := previous.Kind == fsm.EventExpired || previous.Reason.Has(fsm.ReasonHolderRebooted)
 			hasRebooted = isLastPrimary && (wasStopped || hasLeftLease)
 		}
-		previous = h.Event
+		previous, recorded = h.Event, append(recorded, h)
 		c.Steps = append(c.Steps, newStep(s, g, h.Event))
 		c.To = ""
 		if !h.Kind.EndsLease() {
@@ -169,7 +173,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 			} else if c.Kind == Unplanned && (hasRebooted || wasStopped && h.Cause == fsm.CauseHasAllWAL) {
 				c.Kind, c.Cause = CleanShutdown, ""
 			}
-			c.applyTiming(s, h.Timing)
+			c.applyTiming(s, recorded)
 			kind, by = Unplanned, ""
 		}
 	}
@@ -217,22 +221,58 @@ func newStep(s *fsm.State, g fsm.GroupID, e fsm.Event) Step {
 	}
 }
 
-// applyTiming replaces the steps of the change with the measured steps in t, unless t is nil. Measured steps are better
-// than steps derived from the history, whose times come from the clocks of several hosts and so give no reliable
-// durations.
-func (c *Change) applyTiming(s *fsm.State, t *fsm.Timing) {
-	if t == nil {
+// applyTiming gives the steps of a completed change their times. The argument recorded has the change's entries in the
+// history. Their times come from the clocks of several hosts, so they are used only for what no Raft leader has
+// measured.
+func (c *Change) applyTiming(s *fsm.State, recorded []fsm.HistoryEntry) {
+	var steps []fsm.TimedEvent
+	if t := recorded[len(recorded)-1].Timing; t != nil {
+		steps = t.Steps
+		c.Timed, c.AtLeast = true, t.AtLeast
+	}
+	if (c.AtLeast || !c.Timed) && recorded[0].Kind.EndsLease() {
+		steps = prependUnmeasuredSteps(steps, recorded)
+		c.AtLeast = c.Timed || steps[len(steps)-1].MS-steps[0].MS >= minLowerBound.Milliseconds()
+	}
+	if !c.Timed && !c.AtLeast {
 		return
 	}
-	c.Timed = true
-	c.AtLeast = t.AtLeast
 	c.Steps = nil
-	for i, m := range t.Steps {
+	for i, m := range steps {
 		step := newStep(s, c.Group, m.Event)
-		step.MS = m.MS
-		if i+1 < len(t.Steps) {
-			step.TookMS = t.Steps[i+1].MS - m.MS
+		step.MS = m.MS - steps[0].MS
+		if i+1 < len(steps) {
+			step.TookMS = steps[i+1].MS - m.MS
 		}
 		c.Steps, c.GapMS = append(c.Steps, step), c.GapMS+step.TookMS
 	}
+}
+
+// prependUnmeasuredSteps completes the measurement of a Raft leader that has not seen the beginning of a change. It
+// adds the recorded steps that precede the measured ones, and gives them negative times.
+func prependUnmeasuredSteps(measured []fsm.TimedEvent, recorded []fsm.HistoryEntry) []fsm.TimedEvent {
+	seen := slices.DeleteFunc(slices.Clone(measured), func(m fsm.TimedEvent) bool { return !m.Kind.ChangesPrimary() })
+	if len(seen) >= len(recorded) {
+		return measured
+	}
+	missed, opened := recorded[:len(recorded)-len(seen)], recorded[len(recorded)-1]
+	var openedMS int64
+	if len(seen) > 0 {
+		openedMS = seen[len(seen)-1].MS
+	}
+	steps := slices.Clone(measured)
+	for _, h := range slices.Backward(missed) {
+		ms := openedMS - opened.At.Sub(h.At).Milliseconds()
+		if len(steps) > 0 {
+			ms = min(ms, steps[0].MS)
+		}
+		steps = slices.Insert(steps, 0, fsm.TimedEvent{MS: ms, Event: h.Event})
+	}
+	if first := missed[0]; first.Class == decide.ClassHolderDead {
+		lastKeepalive := fsm.TimedEvent{
+			MS: steps[0].MS - first.Duration.Milliseconds(), Kind: fsm.EventLastKeepalive, Node: first.Node,
+		}
+		steps = slices.Insert(steps, 0, lastKeepalive)
+	}
+	return steps
 }

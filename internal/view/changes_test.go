@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/api/rest"
 	"matriarch/internal/view"
 	"matriarch/test/harness/uitest"
@@ -142,5 +143,36 @@ func TestSiteFailoverIsNamed(t *testing.T) {
 		changes := view.ChangesOf(st.State, 1)
 		require.Equal(t, want, changes[len(changes)-1].Origin())
 		require.True(t, changes[len(changes)-1].IsFailover())
+	}
+}
+
+func TestOutageOutlastsTheRaftLeader(t *testing.T) {
+	partial := &fsm.Timing{AtLeast: true, Steps: []fsm.TimedEvent{
+		{Kind: fsm.EventLeaderElected}, {MS: 300, Kind: fsm.EventGranted}, {MS: 612, Kind: fsm.EventOpened},
+	}}
+	for name, tc := range map[string]struct {
+		revokedAgo time.Duration
+		timing     *fsm.Timing
+		gap        string
+		steps      int
+	}{
+		"the last leader saw only the end": {38 * time.Second, partial, "at least 41 s", 5},
+		"no leader has measured it":        {38 * time.Second, nil, "at least 41 s", 4},
+		"a small lower bound":              {time.Second, partial, "", 5},
+		"a clock was ahead":                {-time.Minute, partial, "", 5},
+	} {
+		st := viewtest.Healthy()
+		viewtest.AppendEvent(&st, 1, tc.revokedAgo, fsm.Event{
+			Kind: fsm.EventRevoked, Node: viewtest.Work2, Class: decide.ClassHolderDead, Duration: 3 * time.Second,
+			Reason: fsm.Quote("it is silent"),
+		})
+		viewtest.AppendEvent(&st, 1, 300*time.Millisecond, fsm.Event{Kind: fsm.EventGranted, Node: viewtest.Work1})
+		viewtest.AppendEvent(&st, 1, 0, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work1})
+		st.State.History[1][len(st.State.History[1])-1].Timing = tc.timing
+		changes := view.ChangesOf(st.State, 1)
+		got := changes[len(changes)-1]
+		require.Equal(t, tc.gap, got.Gap(), name)
+		require.Len(t, got.Steps, tc.steps, name)
+		require.Contains(t, got.Cause, "it is silent", name)
 	}
 }

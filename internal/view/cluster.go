@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -71,9 +72,14 @@ type Group struct {
 	// EarlyFailoverObstacle says why a failover would have to wait until the lease expires. It is empty if the failover
 	// would not wait, or if that is unknown.
 	EarlyFailoverObstacle string `json:"-"`
-	// HasNoSuccessor means that no standby could be promoted if the primary failed: the group has no standby, or it
-	// should have a synchronous standby and has none.
+	// HasNoSuccessor means that writes might not resume if the primary's host failed. Unless the Raft leader answered,
+	// it is set only for a group without a standby, or without the synchronous standby that it should have.
 	HasNoSuccessor bool `json:"no_successor,omitempty"`
+	// FailoverForecast says what would happen if the primary's host failed. It is empty unless the Raft leader
+	// answered and the group has a primary.
+	FailoverForecast string `json:"failover_forecast,omitempty"`
+	// IsStale means that the Raft leader did not answer, so it is unknown whether the group could fail over.
+	IsStale bool `json:"-"`
 	// Failsafe describes the group's failsafe mode, which keeps the primary writable without a Raft majority. It is
 	// empty if the mode is off.
 	Failsafe string `json:"failsafe,omitempty"`
@@ -172,6 +178,7 @@ func newGroup(st Status, g fsm.Group) Group {
 			g.Sync.Target().K < min(g.RequiredStandbys(), countDirectStandbys(s, g)),
 		Strict: g.Strict, SyncCount: g.RequiredStandbys(), SyncLag: g.SyncLag, CommitsBlocked: commitsWait(st, g),
 		Archive: newArchive(s, g), Operation: newOperationView(s, g.Op), Planned: newOperationView(s, g.Scheduled),
+		IsStale: st.IsStale(),
 		HasNoSuccessor: len(s.Members(g.ID)) < 2 ||
 			g.Mode != fsm.Off && g.IsOpen() && !g.Sync.Unknown && g.Sync.Target().K == 0,
 	}
@@ -196,6 +203,11 @@ func newGroup(st Status, g fsm.Group) Group {
 	}
 	if st.Raft.Leads && g.HasHolder() {
 		v.EarlyFailoverObstacle = earlyFailoverObstacle(st, g)
+		if g.IsOpen() && !g.Lease.Revoked {
+			loss := predictHostLoss(st, g, g.Lease.Holder)
+			v.HasNoSuccessor, v.FailoverForecast = !loss.Obstacle.IsZero(), describeTakeover(s, g, loss)
+			v.EarlyFailoverObstacle = cmp.Or(v.EarlyFailoverObstacle, loss.Obstacle.String())
+		}
 		v.EarlyFailover = "yes"
 		if v.EarlyFailoverObstacle != "" {
 			v.EarlyFailover = "no: " + v.EarlyFailoverObstacle

@@ -32,8 +32,8 @@ func TestStatusAgreesWithExplainOnEarlyFailover(t *testing.T) {
 		g.FailoverAt = st.At.Add(-5 * time.Second)
 		g.EarlyFailoverOff = !isEarly
 		st.State.Groups[0] = g
-		cluster, explained := view.NewCluster(st), view.DescribeTakeover(st, g)
-		got := cluster.Groups[0].EarlyFailover
+		cluster := view.NewCluster(st)
+		got, explained := cluster.Groups[0].EarlyFailover, cluster.Groups[0].FailoverForecast
 		require.Equal(t, isEarly, got == "yes", got)
 		require.True(t, cluster.Healthy)
 		require.NotEqual(t, isEarly, strings.Contains(explained, "when the lease expires"), explained)

@@ -105,16 +105,20 @@ func FenceOf(r fsm.Report) string {
 // checkConditions adds problems for the faults (conditions) that a node reports about itself. Each bad PostgreSQL
 // parameter becomes a separate problem. The other faults are merged into one problem for each problem code.
 func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
-	// These codes are skipped here. checkPrimary, checkStandby and addUnhealthyMember add them where they apply.
+	// These codes are skipped here. Other checks add them where they apply, or the report is outdated.
 	isListed := map[ProblemCode]bool{
 		"": true, "action-fails": true, "archive-failing": true, "upstream-unused": true, "node-unhealthy": true,
 		problemForeignData: true, "watchdog-failed": r.Conditions.Has(fsm.CannotPromote), "commits-wait": true,
+		problemCommitsHang: true, problemLockQueue: m.Silent, problemConnectionsLow: m.Silent,
 	}
 	for _, c := range r.Conditions {
 		problem := ProblemCode(c.Problem())
 		predicate, detail := problemPredicates[problem], describeCondition(c)
 		switch {
 		case isListed[problem], c.Is(fsm.SlotCopiesMissing) && f.st.State.IsPassive(f.st.State.Nodes[m.ID]):
+			continue
+		case problem == problemLockQueue: // The headline names the session.
+			f.addForMember(m, problem, "on %s, %s", m.Name, detail)
 			continue
 		case problem == problemSlowStandby:
 			if !m.Silent {

@@ -90,7 +90,7 @@ func TestRulesExplainAFault(t *testing.T) {
 	st := statusWith(editPrimary(add), editStandby(add))
 	g, want := st.State.Groups[1], " is unhealthy: "+fault.String()
 	plan := decide.Cluster(decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.SinceKeepalive})
-	for _, text := range []string{plan.Reason.String(), view.DescribeTakeover(st, g)} {
+	for _, text := range []string{plan.Reason.String(), view.NewCluster(st).Groups[1].FailoverForecast} {
 		if !strings.Contains(text, want) || strings.Contains(text, string(fault.Code)) {
 			t.Errorf("got %q, want %q in it", text, want)
 		}

@@ -68,29 +68,6 @@ func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 	return ""
 }
 
-// DescribeTakeover says which standby would be promoted if the primary's host failed now, and how soon. It returns ""
-// if the group has no writable primary, or if st is not the Raft leader's status.
-func DescribeTakeover(st Status, g fsm.Group) string {
-	switch to, refusal := decide.ChooseCandidate(st.State, g, "", st.SinceKeepalive); {
-	case !g.IsOpen() || !st.Raft.Leads:
-		return ""
-	case g.Maintenance != nil:
-		return "no node would take over: maintenance mode is on"
-	case g.AutoFailoverOff:
-		return "no node would take over: automatic failover is off"
-	case refusal != nil:
-		return "no standby is ready to take over: " + refusal.Error()
-	case decide.WouldMissort(st.State, st.State.Nodes[to]):
-		return "no node would take over: " + decide.HostObstacle(st.State, st.State.Nodes[to]).String()
-	case isFailoverImpossible(st, g):
-		return "no node would take over: the reachable standbys may be missing acknowledged commits"
-	case earlyFailoverObstacle(st, g) != "":
-		return st.State.Name(to) + " would take over when the lease expires, in about " + Span(g.Lease.TTL)
-	default:
-		return st.State.Name(to) + " would take over in about 2 s"
-	}
-}
-
 // isFailoverImpossible reports whether too few of the group's standbys are alive to elect a new primary. It returns
 // false unless st is the Raft leader's status, because only the leader receives every node's keepalives.
 func isFailoverImpossible(st Status, g fsm.Group) bool {

@@ -23,6 +23,9 @@ const (
 	problemPrimaryUnhealthy   ProblemCode = "primary-unhealthy"
 	problemPrimaryOpening     ProblemCode = "primary-opening"
 	problemClientsFail        ProblemCode = "clients-fail"
+	problemCommitsHang        ProblemCode = "commits-hang"
+	problemLockQueue          ProblemCode = "lock-queue"
+	problemConnectionsLow     ProblemCode = "connections-low"
 	problemDatabaseFails      ProblemCode = "database-fails"
 	problemCitusVersion       ProblemCode = "citus-version"
 	problemTwoPrimaries       ProblemCode = "two-primaries"
@@ -144,6 +147,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{"repair the host", "matriarch status " + node},
 		},
 		{
+			problemCommitsHang, Down, "slow-disk", "keeps the primary and its standbys while they make progress",
+			NextStep{"reduce the load, or repair the slow disk or link", "matriarch runbook slow-disk"},
+		},
+		{
 			problemClientsFail, Down, "clients-fail", "keeps probing, and does not fail over",
 			NextStep{"remove the cause of the error", "matriarch runbook clients-fail"},
 		},
@@ -185,6 +192,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			problemSyncOverridden, Risk, "node-does-not-stream",
 			"restores the parameter, and promotes no standby until the standbys have caught up",
 			NextStep{"if this persists", "matriarch explain " + node},
+		},
+		{
+			problemLockQueue, Risk, "blocked-sessions", "does not end that transaction",
+			NextStep{"look at that transaction, and end it", "matriarch runbook blocked-sessions"},
 		},
 		{
 			"degraded", Risk, "node-does-not-stream", "makes each standby synchronous once it has caught up",
@@ -327,6 +338,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 		{
 			"restoring", Note, "unfinished-work", "restores into a new directory, then replaces the data directory",
 			NextStep{"wait, or cancel it", "matriarch restore --abort"},
+		},
+		{
+			problemConnectionsLow, Note, "blocked-sessions", "does not end any session",
+			NextStep{"find out who uses the connections", "matriarch runbook blocked-sessions"},
 		},
 		{
 			problemPrimaryChanged, Note, "after-failover", "brings the former primary back as a standby",
@@ -544,11 +559,11 @@ func problemKindIndex(code ProblemCode) int {
 // cluster, so these problems are excluded in order not to delay it needlessly: problems of the lowest severity (notes);
 // slow disks and commits, and repeated failovers, which stay listed for a while after their cause is gone; and
 // parameters that differ between members, which is normal during a rolling configuration change. A standby site is not
-// ready while it is being built.
+// ready while it is being built, and a queue for a lock is the application's.
 func (p Problem) affectsHealth() bool {
 	return p.Grade != Note && !slices.Contains([]ProblemCode{
 		problemSlowDisk, problemSlowStandby, problemSlowRaft, problemPrimaryFlaps, problemDurabilityDiffers,
-		problemSiteNotReady,
+		problemSiteNotReady, problemLockQueue,
 	}, p.Code)
 }
 

@@ -11,8 +11,9 @@ import (
 	"matriarch/internal/util/message"
 )
 
-// checkClients adds a problem for each group whose primary has not proved with a client probe that clients can work. It
-// must run after all other checks, because it skips a group whose outage another problem already explains.
+// checkClients adds a problem for each group whose commits hang, or whose primary has not proved with a client probe
+// that clients can work. It must run after all other checks, because it skips a group whose outage another problem
+// already explains.
 func (f *problemFinder) checkClients() {
 	s := f.st.State
 	var workerFailure fsm.ProbeFailure
@@ -21,14 +22,16 @@ func (f *problemFinder) checkClients() {
 			continue
 		}
 		primary := s.Nodes[s.Groups[g.ID].Lease.Holder]
-		probe := f.st.reportOf(primary).Clients
+		report := f.st.reportOf(primary)
+		probe := report.Clients
 		switch _, silent := f.st.Silence(primary.ID); {
+		case !silent && report.Conditions.Has(fsm.CommitsHang):
+			f.add(problemCommitsHang, g.ID, g.Primary, "commits on %s hang", g.Primary).
+				withDetail(describeProblem(report.Conditions, problemCommitsHang))
 		case silent || probe.Epoch != s.Groups[g.ID].Epoch:
 			f.add(ProblemHealthUnknown, g.ID, g.Primary, "%s has no recent result of a test client", g.Primary)
 		case probe.Failure.Step == fsm.ProbeWorkers && g.ID == 0:
 			workerFailure = probe.Failure
-		case probe.Failure.Step == fsm.ProbeWrite && probe.Failure.Error == "" &&
-			f.st.reportOf(primary).Conditions.Has(fsm.DiskSlow, fsm.StandbySlow): // The commit is only slow.
 		case !probe.Failure.IsZero():
 			f.addProbeFailure(g.ID, probe.Failure)
 		}

@@ -23,9 +23,16 @@ func TestOnlyAClientProbeProvesHealth(t *testing.T) {
 		want []view.ProblemCode // the problems that fail the check
 	}{
 		"a recent success": {viewtest.Healthy(), nil},
-		"a slow disk explains a late commit": {
+		"a slow disk does not excuse a commit that hangs": {
 			statusWith(failProbe(viewtest.Work2, fsm.ProbeWrite, ""),
-				editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.DiskSlow.With()) })), nil,
+				editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.DiskSlow.With()) })),
+			[]view.ProblemCode{"clients-fail"},
+		},
+		"commits hang, although the last probe has succeeded": {
+			statusWith(editPrimary(func(r *fsm.Report) {
+				r.Conditions.Add(fsm.StandbySlow.With("work1-1"), fsm.CommitsHang.With(false))
+			})),
+			[]view.ProblemCode{"commits-hang"},
 		},
 		"a slow disk explains no error": {
 			statusWith(failProbe(viewtest.Work2, fsm.ProbeWrite, "refused"),

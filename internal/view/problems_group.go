@@ -351,7 +351,7 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	// During a change of primary, the former synchronous set still counts, and may include the new primary itself.
 	isSettled := g.Open && !raw.Lease.Revoked && raw.Shutdown == nil
 	if g.EarlyFailoverObstacle != "" && !g.Paused && g.Maintenance == nil && g.Mode != fsm.Off && isSettled {
-		f.addSlowFailover(raw, g.EarlyFailoverObstacle)
+		f.addSlowFailover(raw, g)
 	}
 	if g.Retired {
 		p := f.addAboutGroup("retired", g.ID, "is retired: Citus no longer uses it")
@@ -359,7 +359,7 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	}
 }
 
-func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
+func (f *problemFinder) addSlowFailover(g fsm.Group, shown Group) {
 	if len(f.st.State.Members(g.ID)) < 2 {
 		p := f.addAboutGroup("too-few-standbys", g.ID, "has no standby, so it cannot fail over")
 		p.Reaction = "restarts the primary if it fails"
@@ -378,8 +378,13 @@ func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
 		p.Reaction = "promotes no standby that may be missing commits"
 		return
 	}
+	if shown.HasNoSuccessor {
+		p := f.addForGroup("slow-failover", g.ID, "if %s failed, %s", shown.Primary, shown.FailoverForecast)
+		p.Reaction = "waits for the primary to return if it fails"
+		return
+	}
 	f.addForGroup("slow-failover", g.ID, "a failover would wait until the primary's lease expires (%s): %s",
-		Span(g.Lease.TTL), why)
+		Span(g.Lease.TTL), shown.EarlyFailoverObstacle)
 }
 
 // A completed failover stays in the list of problems for recentChangeWindow. A group that loses its primary more than

@@ -213,6 +213,19 @@ var problemCases = []struct {
 		})),
 	},
 	{
+		"commits-hang", "commits on work1-2 hang: commits wait more than 10s for a synchronous standby", 0,
+		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.CommitsHang.With(false)) })),
+	},
+	{
+		"lock-queue", "on work1-2, the session with process ID 7 (guest app) keeps many sessions waiting for locks", 0,
+		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.LockQueue.With(7, "guest app")) })),
+	},
+	{
+		"connections-low",
+		"work1-2: most of the 197 connections that max_connections leaves to applications are in use",
+		0, statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.ConnectionsLow.With(197)) })),
+	},
+	{
 		"health-unknown", "work1-2 has no recent result of a test client", 0,
 		statusWith(editPrimary(func(r *fsm.Report) { r.Clients = fsm.ClientProbe{} })),
 	},
@@ -920,6 +933,11 @@ func TestHeadlines(t *testing.T) {
 		func(st *view.Status) { st.Raft.LastContact = time.Minute })
 	states["a new leader"] = statusWith(startFrom(viewtest.NoPrimary),
 		func(st *view.Status) { delete(st.SinceKeepalive, viewtest.Work2) })
+	states["a majority has just returned"] = statusWith(startFrom(viewtest.NoPrimary), func(st *view.Status) {
+		st.SinceKeepalive[viewtest.Work2], st.Raft.LeadingFor = 0, 8*time.Second
+	})
+	states["commits hang"] = statusWith(
+		editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.CommitsHang.With(true)) }))
 	states["a note"] = statusWith(editStandby(func(r *fsm.Report) { r.SetAsideCount = 1 }))
 	states["a stuck row"] = statusWith(startFrom(viewtest.Degraded), func(st *view.Status) {
 		st.Metadata = &leader.MetadataReport{Error: "lock timeout", Rows: []citus.Report{{Misroutes: true}}}
@@ -932,9 +950,11 @@ func TestHeadlines(t *testing.T) {
 		"a note":         " All groups accept writes",
 		"degraded": "! All groups accept writes. Group 1 at risk: commits are not replicated: " +
 			"work1-2 has no synchronous standby",
-		"no-primary":   "X Group 1 is not accepting writes (for 12 s)",
-		"a new leader": "X Group 1 is not accepting writes (for at least 12 s)",
-		"two down":     "X Group 1 is not accepting writes (for 12 s). Also down: group 0",
+		"no-primary":                   "X Group 1 is not accepting writes (for 12 s)",
+		"commits hang":                 "X Group 1 is not accepting writes: commits on work1-2 hang",
+		"a majority has just returned": "X Group 1 is not accepting writes",
+		"a new leader":                 "X Group 1 is not accepting writes (for at least 12 s)",
+		"two down":                     "X Group 1 is not accepting writes (for 12 s). Also down: group 0",
 		"paused": "= All groups accept writes. Automatic failover is off in group 1: turned off by " +
 			"anna, 20 min ago",
 		"paused-no-primary": "X Group 1 is not accepting writes (for 12 s). Failover is off: you must act",

@@ -160,7 +160,8 @@ type Postgres struct {
 	ReadOnly bool          `json:"read_only,omitempty"`
 	Age      time.Duration `json:"age_ns,omitempty"` // the time since this observation
 
-	Replay agent.Replay `json:"replay,omitzero"` // of a standby
+	Replay   agent.Replay   `json:"replay,omitzero"` // of a standby
+	Sessions agent.Sessions `json:"sessions,omitzero"`
 }
 
 // Sender is the primary's view of the replication connection to one standby.
@@ -213,6 +214,7 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	s.Postgres = Postgres{
 		Reachable: v.PG.Reachable, UnreachableReason: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery,
 		Streaming: v.PG.Streaming, Phase: string(v.Conf.Phase), Replay: snap.Observed.Replay,
+		Sessions: snap.Observed.Sessions,
 		// The agent's observation notices a change sooner than the client probe does. But it skips very large rows of
 		// pg_db_role_setting, whose effect only the client probe sees.
 		ReadOnly: snap.Observed.IsReadOnly || snap.Report.Clients.AllDatabasesAreReadOnly,

@@ -175,6 +175,8 @@ func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 		text = fmt.Sprintf("%s is not accepting writes: %s is read-only", label.Title(), p.Node)
 	case problemClientsFail:
 		text = fmt.Sprintf("%s is not serving clients on %s", label.Title(), p.Node)
+	case problemCommitsHang:
+		text = fmt.Sprintf("%s is not accepting writes: commits on %s hang", label.Title(), p.Node)
 	case ProblemHealthUnknown:
 		text = fmt.Sprintf("%s may not be accepting writes: no test client has succeeded on %s recently", label.Title(),
 			p.Node)
@@ -194,11 +196,7 @@ func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 		text = fmt.Sprintf("%s may not be accepting writes: %s is unhealthy", label.Title(), p.Node)
 	}
 	if !since.IsZero() {
-		text += " (for "
-		if ago, silent := st.Silence(g.LastHolder); silent && ago == 0 { // The silence began before this term.
-			text += "at least "
-		}
-		text += Span(st.At.Sub(since)) + ")"
+		text += describeOutageAge(st, g, st.At.Sub(since))
 	}
 	if g.Maintenance != nil || g.AutoFailoverOff && g.Op == nil && p.Code != problemPrimaryOpening {
 		text += ". Failover is off: you must act"
@@ -213,6 +211,20 @@ func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 		text += ". Also down: " + groupList(more)
 	}
 	return text
+}
+
+// describeOutageAge returns a remark such as " (for 12 s)". An outage that the Raft leader has found at the start of
+// its term may be much older, so the age is then a lower bound, and is omitted while it is small.
+func describeOutageAge(st Status, g fsm.Group, age time.Duration) string {
+	ago, silent := st.Silence(g.LastHolder)
+	predatesTerm := silent && ago == 0 || st.Raft.LeadingFor > 0 && (st.Raft.LeadingFor-age).Abs() < settleTime
+	switch {
+	case !predatesTerm:
+		return " (for " + Span(age) + ")"
+	case age >= minLowerBound:
+		return " (for at least " + Span(age) + ")"
+	}
+	return ""
 }
 
 // riskHeadline returns the headline "At risk: ..." for a problem that does not stop writes but leaves the cluster

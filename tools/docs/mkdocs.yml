@@ -42,6 +42,7 @@ nav:
       - docs/guide/without-gateway.md
   - Operate:
       - docs/guide/monitoring.md
+      - docs/guide/workload.md
       - docs/guide/operations.md
       - docs/guide/switchover.md
       - docs/guide/failover.md

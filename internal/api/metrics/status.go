@@ -68,6 +68,13 @@ func collectSelf(e emitter, self view.Self) {
 		"Age of the oldest unfrozen transaction ID in any database, 0 if unknown. Writes stop near 2^31.")
 	e.gauge("matriarch_multixact_id_age", float64(self.MultixactIDAge),
 		"Age of the oldest unfrozen multixact ID in any database, 0 if unknown. Shared row locks fail near 2^31.")
+	sessions := self.Postgres.Sessions
+	e.gauge("matriarch_postgres_connections", float64(sessions.Open),
+		"Number of client connections to this node's PostgreSQL, 0 if unknown.")
+	e.gauge("matriarch_postgres_connections_limit", float64(sessions.Limit),
+		"max_connections without the reserved connections, 0 if unknown.")
+	e.gauge("matriarch_postgres_lock_waits", float64(sessions.WaitingForLocks),
+		"Number of sessions that wait for a lock other than an advisory lock.")
 	for _, s := range self.Slots {
 		slot := e.withLabel("slot", s.Name).withLabel("type", string(s.Type))
 		slot.boolGauge("matriarch_replication_slot_active", s.Active, "1 if a client uses the slot, else 0.")
@@ -129,6 +136,8 @@ func collectCluster(e emitter, st view.Status) {
 		}
 		member.gauge("matriarch_member_silent_seconds", silent,
 			"Time since the node's last keepalive, +Inf if this Raft leader has received none.")
+		member.boolGauge("matriarch_member_may_stop", view.ForecastLoss(st, st.State.Nodes[m.ID]).MayStop,
+			"1 if writes would continue or resume if the node stopped or failed now, else 0.")
 		if m.ReceiveLag != nil {
 			member.gauge("matriarch_member_lag_bytes", float64(*m.ReceiveLag),
 				"Bytes of WAL that the standby has not received, according to the latest reports.")
@@ -144,6 +153,8 @@ func collectGroup(e emitter, g view.Group) {
 	e.boolGauge("matriarch_group_waiting", g.CommitsBlocked,
 		"1 if commits are blocked because too few synchronous standbys are streaming, else 0.")
 	e.boolGauge("matriarch_group_paused", g.Paused, "1 if automatic failover is suspended for the group, else 0.")
+	e.boolGauge("matriarch_group_can_fail_over", g.FailoverForecast != "" && !g.HasNoSuccessor,
+		"1 if writes would resume if the host of the group's primary failed now, else 0.")
 	e.boolGauge("matriarch_group_early_failover", g.EarlyFailover != "" && g.EarlyFailoverObstacle == "",
 		"1 if the group could fail over without data loss before the primary's lease expires, else 0.")
 	until := 0.0

@@ -2,9 +2,11 @@ package metrics
 
 import (
 	"testing"
+	"time"
 
 	"matriarch/internal/proxy"
 	"matriarch/internal/view"
+	"matriarch/test/harness/viewtest"
 )
 
 func TestProxySeries(t *testing.T) {
@@ -33,6 +35,24 @@ func TestProxySeries(t *testing.T) {
 	} {
 		if got := seriesValue(t, m, "matriarch_proxy_"+series); got != want {
 			t.Errorf("matriarch_proxy_%s is %q, want %q", series, got, want)
+		}
+	}
+}
+
+func TestLossForecastSeries(t *testing.T) {
+	m := New("c", "coord-1", "1.2.3")
+	for silence, want := range map[time.Duration]string{0: "1", time.Minute: "0"} {
+		st := viewtest.Healthy()
+		st.SinceKeepalive[viewtest.Coord2] = silence
+		m.SetStatus(st)
+		for _, series := range []string{
+			`matriarch_group_can_fail_over{group="1",name="coord-1",scope="c"}`,
+			`matriarch_group_early_failover{group="1",name="coord-1",scope="c"}`,
+			`matriarch_member_may_stop{group="1",member="work1-2",name="coord-1",scope="c"}`,
+		} {
+			if got := seriesValue(t, m, series); got != want {
+				t.Errorf("with a voter that is silent for %s, %s is %q", silence, series, got)
+			}
 		}
 	}
 }

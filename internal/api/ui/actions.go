@@ -102,7 +102,7 @@ func (a *actionPlan) switchover(ctx context.Context) error {
 		progress.Size(max(0, int64(from.Report.Replay)-int64(to.Report.Replay))), from.Name)
 	wait := "usually for less than a second"
 	for _, c := range view.ChangesOf(a.state, a.g.ID) {
-		wait = either(c.Kind == fsm.Switchover && c.Timed, "last time for "+c.Gap(), wait)
+		wait = either(c.Kind == fsm.Switchover && c.Gap() != "", "last time for "+c.Gap(), wait)
 	}
 	a.addEffect("Writes are interrupted, %s. Sessions on %s are terminated, unless a proxy moves them.",
 		wait, from.Name)

@@ -41,14 +41,15 @@ type memberDetails struct {
 func (p *pageData) fillGroup() {
 	g := p.st.State.Groups[p.Group]
 	b := groupBody{
-		Lease: "No member holds the primary's lease.", IfLost: view.DescribeTakeover(p.st, g),
 		Work:    describeOperation(p.st.State, g),
+		Lease:   "No member holds the primary's lease.",
 		Changes: p.buildChangeCharts(view.ChangesOf(p.st.State, p.Group), 5),
 	}
 	for _, v := range p.cluster.Groups {
 		if v.ID == p.Group {
 			standbys := cmp.Or(strings.Join(v.Joint, " and "), v.Sync)
 			b.Card, b.Sync = p.newCard(v), fmt.Sprintf("Commits wait for %s. Mode %s.", standbys, g.Replication())
+			b.IfLost = v.FailoverForecast
 		}
 	}
 	holder := fmt.Sprintf("%s, epoch %s: ", p.st.State.Name(g.Lease.Holder), g.Epoch)
@@ -249,7 +250,8 @@ func (p *pageData) fillHistory() {
 		for _, c := range view.ChangesOf(s, id) {
 			if show == "changes" || show == string(c.Kind) {
 				text := cmp.Or(c.From, "no primary") + " → " + cmp.Or(c.To, "no primary yet")
-				text += either(c.Timed, ", no writes for "+c.Gap(), "") + either(c.By == "", "", ", requested by "+c.By)
+				text += either(c.Gap() == "", "", ", no writes for "+c.Gap())
+				text += either(c.By == "", "", ", requested by "+c.By) + either(c.Cause == "", "", "; cause: "+c.Cause)
 				lines = append(lines, line{c.Index, c.At, name, string(c.Kind), text})
 			}
 		}

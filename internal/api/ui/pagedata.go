@@ -149,7 +149,7 @@ func (p *pageData) fillSummary() {
 		p.Facts = []string{"Automatic failover " + either(automatic > 0, "on", "unavailable")}
 	}
 	if !p.st.Raft.Leads {
-		p.Facts = append(p.Facts, "No Raft leader responds")
+		p.Facts = []string{"Automatic failover unknown", "No Raft leader responds"}
 		return
 	}
 	p.Facts = append(p.Facts,

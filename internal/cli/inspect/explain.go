@@ -162,9 +162,7 @@ func buildGroupExplanation(st view.Status, cluster view.Cluster, v view.Group) e
 		e.Answer = fmt.Sprintf("It is unknown whether %s accepts writes: Matriarch does not manage its primary.", label)
 	case render.ServesWrites(cluster, v):
 		e.Answer = fmt.Sprintf("%s%s accepts writes.", label.TitlePrefix(), v.Primary)
-		if st.Raft.Leads {
-			e.FailoverForecast = view.DescribeTakeover(st, g)
-		}
+		e.FailoverForecast = v.FailoverForecast
 	case render.AreWritesUncertain(cluster, v):
 		e.Answer = label.Title() + " may not be accepting writes."
 	default:

@@ -186,7 +186,8 @@ func renderChanges(w tty.Stream, changes []view.Change, cluster view.Cluster) {
 	w.Linef("Last change of primary: %s ago%s (%s).\n", render.Age(cluster.At, last.At), cluster.Label(last.Group).In(),
 		last.Origin())
 	w.Table(render.ColumnsFor(w, changeColumns, cluster.ShowsGroups).Table(changes...))
-	if len(w.Columns) == 0 && slices.ContainsFunc(changes, func(c view.Change) bool { return c.AtLeast }) {
+	isLowerBound := func(c view.Change) bool { return c.AtLeast && c.Gap() != "" }
+	if len(w.Columns) == 0 && slices.ContainsFunc(changes, isLowerBound) {
 		w.Linef(`"at least": does not include the time until Matriarch detected the failure.`)
 	}
 	if len(w.Columns) == 0 {

@@ -12,10 +12,10 @@ import (
 
 func TestHistoryExplainsLowerBoundOfDowntime(t *testing.T) {
 	var out strings.Builder
-	changes := []view.Change{{Done: true, Timed: true, AtLeast: true, GapMS: 563}}
+	changes := []view.Change{{Done: true, Timed: true, AtLeast: true, GapMS: 38_563}}
 	renderChanges(tty.Of(&out), changes, view.Cluster{At: viewtest.Now, ShowsGroups: true})
 	clitest.WantPhrases(t, out.String(),
-		"at least 563 ms", "does not include the time until Matriarch detected the failure")
+		"at least 38 s", "does not include the time until Matriarch detected the failure")
 }
 
 func TestStepsShowWhenTheyBeganAndWhyTheyWait(t *testing.T) {

@@ -28,20 +28,20 @@ func statusCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "status", Usage: "show whether clients can write and what to do, or one node", ArgsUsage: "[NODE]",
 		Description: "Without a node: whether clients can write, and each problem with its next step. With a node: " +
-			"what that node reports.\nExample:\n   matriarch status\n   matriarch status work1-2",
+			"what that node reports, and whether it may be stopped.\nExample:\n   matriarch status\n" +
+			"   matriarch status work1-2\n   matriarch status --check work1-2 && reboot",
 		Flags: []cli.Flag{
 			cmdutil.ColumnsFlag(groupColumns(view.Cluster{}).Names()),
 			cmdutil.BoolFlag("check",
-				"exit with 1 if clients cannot write, if that is unknown, or if commits may be missing"),
+				"exit with 1 if clients cannot write, if that is unknown, or if commits may be missing; with NODE, "+
+					"if writes would stop without that node"),
 		},
 		Action: func(c *cli.Context) error {
 			if !c.Args().Present() {
 				return f.ClusterAction(showClusterStatus)(c)
 			}
-			for _, flag := range []string{"check", "columns"} {
-				if c.IsSet(flag) {
-					return cmdutil.Usagef("cannot use --%s with NODE: the flag applies to the whole cluster", flag)
-				}
+			if c.IsSet("columns") {
+				return cmdutil.Usagef("cannot use --columns with NODE: the flag applies to the whole cluster")
 			}
 			return f.ClusterAction(showNodeStatus)(c)
 		},
@@ -52,6 +52,7 @@ func statusCommand(f *cmdutil.Factory) *cli.Command {
 // node's own report if the node answers.
 type nodeView struct {
 	Member  view.Member           `json:"member"`
+	IfLost  view.LossForecast     `json:"if_lost"`
 	Version string                `json:"version,omitempty"`
 	Self    *view.Self            `json:"self,omitempty"`
 	Raft    *view.Raft            `json:"raft,omitempty"`
@@ -66,7 +67,7 @@ func showNodeStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	members := view.Members(st)
 	i := slices.IndexFunc(members, func(m view.Member) bool { return m.ID == n.ID })
-	v := nodeView{Member: members[i], Version: n.Version}
+	v := nodeView{Member: members[i], IfLost: view.ForecastLoss(st, n), Version: n.Version}
 	if own, err := f.Client.StatusOf(c.Context, n); err != nil {
 		v.Error = err.Error()
 	} else {
@@ -76,6 +77,9 @@ func showNodeStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		v.Proxy = own.Proxy
 	}
 	err = f.Print(v, func(w tty.Stream) { renderNode(w, v, view.NewCluster(st), st.State) })
+	if c.Bool("check") { // A node that is down already may be stopped, too.
+		return cmp.Or(err, cmdutil.FailIf(!v.IfLost.MayStop))
+	}
 	return cmp.Or(err, cmdutil.FailIf(v.Error != ""))
 }
 
@@ -169,6 +173,7 @@ func renderNode(w tty.Stream, v nodeView, cluster view.Cluster, s *fsm.State) {
 	w.PlainItem(m.Name+": ", m.Role+", "+render.StateText(m))
 	w.PlainItem("  ", m.Progress.Line(w.Width-2))
 	w.Item(tty.Yellow, "! ", v.Error)
+	w.PlainItem("If it stopped or failed now: ", v.IfLost.Text)
 	own := slices.DeleteFunc(cluster.Problems, func(t view.Problem) bool { return t.Node != m.Name })
 	render.Problems(w, view.Cluster{Problems: own}, true)
 	fmt.Fprintln(w)

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/util/tty"
@@ -99,4 +101,16 @@ func TestStatusNotesMissingTLS(t *testing.T) {
 			t.Errorf("%s: got %s", links, &out)
 		}
 	}
+}
+
+func TestCheckSaysWhetherANodeMayBeStopped(t *testing.T) {
+	f := clitest.NewFake()
+	got := clitest.Invoke(t, f, "", "status", "--check", "work1-2")
+	require.Zero(t, got.Code, got)
+	clitest.WantPhrases(t, got.Out, "If it stopped or failed now: work1-1 would take over")
+	f.Leader.SinceKeepalive[viewtest.Coord2] = time.Minute
+	got = clitest.Invoke(t, f, "", "status", "--check", "work1-2")
+	require.Equal(t, 1, got.Code, got)
+	clitest.WantPhrases(t, got.Out, "there would be no Raft majority")
+	require.Zero(t, clitest.Invoke(t, f, "", "status", "work1-2").Code)
 }

@@ -103,8 +103,8 @@ func WritesText(cluster view.Cluster, g view.Group) (string, tty.Style) {
 	return "NO WRITES", tty.Red
 }
 
-// AutoFailoverText returns "on" if a group's automatic failover is enabled, "UNAVAILABLE" if it is enabled but no
-// standby could be promoted, and otherwise a text that begins with "OFF".
+// AutoFailoverText returns a text that begins with "OFF" if a group's automatic failover is disabled. Otherwise it says
+// whether writes would resume after the loss of the primary's host: "on", "UNAVAILABLE" or "unknown".
 func AutoFailoverText(g view.Group) string {
 	switch {
 	case g.InTakeover:
@@ -115,6 +115,8 @@ func AutoFailoverText(g view.Group) string {
 		return "OFF"
 	case g.HasNoSuccessor:
 		return "UNAVAILABLE"
+	case g.IsStale:
+		return "unknown"
 	}
 	return "on"
 }
