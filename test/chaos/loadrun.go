@@ -54,6 +54,7 @@ func (c matrixCase) measureLoad(ctx context.Context, o options, n *nemesis, resu
 		go primaries.follow(watchCtx, node, r.trace)
 	}
 	stall := worstStall(watchCtx)
+	listDisagreements := c.watchCheck(watchCtx, r.lab, clients)
 	began := time.Now()
 	poll.Sleep(ctx, 2*primarySampleInterval) // The watch must see the first primary.
 	removeLimits, err := r.limitVolumes(c.load)
@@ -64,6 +65,7 @@ func (c matrixCase) measureLoad(ctx context.Context, o options, n *nemesis, resu
 	took, workErr := r.doWork(ctx, c.load)
 	poll.Sleep(ctx, afterWork)
 	isBlocked := clients.awaitCommits(ctx) != nil
+	result.Disagreements = listDisagreements()
 	stopWatch()
 
 	result.Stall = <-stall

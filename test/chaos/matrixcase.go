@@ -160,6 +160,7 @@ func (c matrixCase) measureFailure(ctx context.Context, o options, n *nemesis, r
 	watchCtx, stopWatch := context.WithCancel(ctx)
 	defer stopWatch()
 	stall := worstStall(watchCtx)
+	listDisagreements := c.watchCheck(watchCtx, n.f, clients)
 	began := time.Now()
 	repair, err := c.inject(ctx, n)
 	defer repair() // The sandbox cannot end while a disk hangs.
@@ -181,6 +182,7 @@ func (c matrixCase) measureFailure(ctx context.Context, o options, n *nemesis, r
 	if login.Took > r.ViaProxy.Took {
 		r.ViaProxy = login
 	}
+	r.Disagreements = listDisagreements()
 	stopWatch()
 	r.Stall = <-stall
 	var blockedErr error

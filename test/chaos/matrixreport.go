@@ -76,13 +76,14 @@ type caseResult struct {
 	WrongReads          int // WrongReads counts the reads of the impatient clients that are not linearizable.
 	HasNeedlessFailover bool
 	NeedlessErrors      int           // NeedlessErrors counts the errors that a pause has caused through the gateway.
+	Disagreements       []string      // Disagreements are those between 'status --check' and the clients.
 	Stall               time.Duration // Stall is the longest stall of the test machine.
 	Error               string        // Error says why the measurement is incomplete.
 }
 
 // listMisses returns the promises of Matriarch that the result does not meet.
 func (r caseResult) listMisses() []string {
-	out := r.Load.listMisses()
+	out := append(r.Load.listMisses(), r.Disagreements...)
 	hasLimits := r.load == nil // Under load, commits may be slow.
 	if hasLimits && r.ViaGateway.exceeds(r.failure.limits.viaGateway) {
 		out = append(out, "gateway over limit")

@@ -52,6 +52,29 @@ func TestReportedOutageMatchesClient(t *testing.T) {
 	}
 }
 
+// TestReportedOutageOutlastsAllNodes cuts the power of the other hosts during a failover, so that no Raft leader sees
+// both its beginning and its end.
+func TestReportedOutageOutlastsAllNodes(t *testing.T) {
+	runScenario(t, 0, []int{3}, func(s *scenario) string {
+		if why := s.assignRoles(); why != "" {
+			return why
+		}
+		s.powerCut(s.primary, 35*time.Second)
+		for s.ctx.Err() == nil && !s.w.latestGroup().Lease.Revoked {
+			_ = sleep(s.ctx, time.Millisecond)
+		}
+		s.powerCut(s.candidate, 30*time.Second)
+		s.powerCut(s.otherStandby(), 30*time.Second)
+		gap := s.measureLongestGap(time.Minute)
+		changes := view.ChangesOf(s.w.latestState(), 0)
+		change := changes[len(changes)-1]
+		if (gap-time.Duration(change.GapMS)*time.Millisecond).Abs() > time.Second || change.Cause == "" {
+			return fmt.Sprintf("the client measured %s, and the history reports %+v", gap, change)
+		}
+		return ""
+	}, func(w *World) { w.clientTimeout = 100 * time.Millisecond })
+}
+
 // measureLongestGap returns the longest time between two acknowledged writes that ends within the given period.
 func (s *scenario) measureLongestGap(period time.Duration) (longest time.Duration) {
 	for end := time.Now().Add(period); time.Now().Before(end) && sleep(s.ctx, 5*time.Millisecond) == nil; {
