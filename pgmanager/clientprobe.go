@@ -135,9 +135,13 @@ func (p *ClientProbe) runSteps(
 // The message also distinguishes the commit from a client's (see pgformat.WALScanner.FindLastCommit). An adopted server
 // may run with wal_level=replica instead of logical. Its WAL then does not say to which transaction a savepoint
 // belongs. Such a server has no logical slots, so it gets a message outside the savepoint too.
-const writeSQL = `BEGIN; SELECT ` + emitMessage + `
+const writeSQL = beginHiddenWriteSQL + "SELECT " + emitMessage + endHiddenWriteSQL
+
+const beginHiddenWriteSQL = `BEGIN; SELECT ` + emitMessage + `
 	WHERE coalesce(current_setting('effective_wal_level', true), current_setting('wal_level')) <> 'logical';
-	SAVEPOINT probe; SELECT ` + emitMessage + `; ROLLBACK TO probe; COMMIT`
+	SAVEPOINT probe; `
+
+const endHiddenWriteSQL = "; ROLLBACK TO probe; COMMIT"
 
 const emitMessage = "pg_logical_emit_message(true, 'matriarch', 'probe'::text)"
 

@@ -1,5 +1,7 @@
 package pgmanager
 
+import "time"
+
 // These declarations export internals of the package to its external tests, which run a real server.
 
 func (d *lossDetector) CheckpointWrite() chan struct{} { return d.checkpointWrite }
@@ -7,6 +9,10 @@ func (d *lossDetector) CheckpointWrite() chan struct{} { return d.checkpointWrit
 func (d *lossDetector) FlushWrite() chan struct{} { return d.flushWrite }
 
 func (pg *Instance) Loss() *lossDetector { return pg.loss }
+
+func PlanPadding(segmentEnd int64) (nextStep func(position int64, elapsed time.Duration) int64) {
+	return (&padding{segmentEnd: segmentEnd}).nextStep
+}
 
 const ReplicationProbeName = replicationProbeName
 

@@ -14,6 +14,12 @@ var WaitReplay = rpc.Declare(rpc.Call[fsm.LSN, string]{
 	Name: "wait_replay", Timeout: rpc.NoTimeout, Purpose: "wait until an LSN is replayed", Allowed: rpc.DatabaseNode,
 })
 
+// PadWAL fills most of the primary's current WAL segment before its shutdown. The answer is the end of the padding.
+var PadWAL = rpc.Declare(rpc.Call[rpc.None, fsm.LSN]{
+	Name: "pad_wal", Timeout: maxPaddingTime,
+	Purpose: "fill the WAL segment before a switchover or restart", Allowed: rpc.DatabaseNode,
+})
+
 // WaitOpen waits until the primary of an epoch accepts clients. Paused clients wait meanwhile, so the timeout is short.
 var WaitOpen = rpc.Declare(rpc.Call[fsm.Epoch, rpc.None]{
 	Name: "wait_open", Timeout: 2 * time.Second,

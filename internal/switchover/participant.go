@@ -22,6 +22,7 @@ type participant struct{ pg *pgmanager.Instance }
 // switchover.
 func HandleCalls(r *rpc.Router, pg *pgmanager.Instance, requestSlotCopies func(fsm.Epoch) ([]string, int64)) {
 	admin.Checkpoint.Handle(r, rpc.NoRequest(participant{pg}.checkpoint))
+	PadWAL.Handle(r, rpc.NoRequest(pg.Server.PadSegment))
 	WaitReplay.Handle(r, participant{pg}.awaitPosition)
 	AwaitLockHolders.Handle(r, pg.Server.AwaitLockHolders)
 	CopySlots.Handle(r, func(_ context.Context, e fsm.Epoch) (copies SlotCopies, _ error) {

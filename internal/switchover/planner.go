@@ -55,7 +55,36 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	}
 	ctx, cancel := limitIfRefused(ctx, err)
 	defer cancel()
-	return to, errlist.Join(err, pl.checkPause(ctx, term, s, g))
+	if err := errlist.Join(err, pl.checkPause(ctx, term, s, g)); err != nil || g.Op.FromUnhealthy {
+		return to, err
+	}
+	return to, pl.shortenShutdown(ctx, s, g, to)
+}
+
+// shortenShutdown does in advance what the primary's shutdown would do while clients wait. It follows the checks,
+// because a refusal would make it useless.
+func (pl Planner) shortenShutdown(ctx context.Context, s *fsm.State, g fsm.Group, to fsm.NodeID) error {
+	pl.padWAL(ctx, s.Nodes[g.Lease.Holder], s.Nodes[to])
+	if g.Op.Force || g.Op.ReplacesFailingPrimary() {
+		return nil
+	}
+	return pl.checkLockHolders(ctx, s, g) // This check comes last, so that hardly any lock is newer.
+}
+
+// maxPaddingTime limits the padding of a WAL segment, and then its replay. The shutdown does whatever is left.
+const maxPaddingTime = 5 * time.Second
+
+// padWAL fills the primary's current WAL segment, and waits until the next primary has the padding.
+func (pl Planner) padWAL(ctx context.Context, primary, next fsm.Node) {
+	end, err := PadWAL.Send(ctx, pl.Env.Router, primary, rpc.None{})
+	if err == nil && end != 0 && next.ID != primary.ID {
+		ctx, cancel := context.WithTimeout(ctx, maxPaddingTime)
+		defer cancel()
+		err = pl.checkCandidateReplay(ctx, next, end)
+	}
+	if err != nil { // The primary may have release 0.3.0.
+		pl.Env.Log.Info("could not fill the WAL segment in advance, so the pause may be longer", "error", err)
+	}
 }
 
 // checkServers is the part of Check that concerns the group's own servers.
@@ -105,7 +134,7 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 	if err == nil && g.Op.Kind == fsm.Switchover { // A consumer may have created a slot during the checkpoints.
 		err = pl.awaitSlotCopies(ctx, s, g, to)
 	}
-	if err == nil && !g.Op.Force { // This check comes last, so that hardly any lock is newer.
+	if err == nil && !g.Op.Force {
 		err = pl.checkLockHolders(ctx, s, g)
 	}
 	return to, err
