@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -268,8 +269,11 @@ func newTestCluster(ctx context.Context, o options, name string, f system) (*tes
 		return nil, fmt.Errorf("%w (logs in %s)", err, keepLogs(o, f, run{System: name, Scenario: "up"}))
 	}
 	st := &testCluster{system: f, name: name, lastFailure: map[int]time.Time{}}
-	if name == "matriarch" {
+	if m, isMatriarch := f.(*matriarch); isMatriarch {
 		st.coord = o.coord
+		if slices.Contains(o.peers, manualName) {
+			st.holdingProxies = m.listProxies()
+		}
 	}
 	dsn, err := f.dsn(f.hosts(coordinator))
 	if err != nil {

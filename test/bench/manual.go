@@ -1,13 +1,15 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
-	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -27,12 +29,14 @@ import (
 const manualName = "steps by hand"
 
 // manualSwitchover measures the lower bound for any switchover. It suspends the agents and sentinels of a cluster that
-// Matriarch created, and performs only the unavoidable steps. It is not safe: nothing is fenced, and no standby
-// acknowledges the new primary's commits. Each cluster can be used for only one switchover.
+// Matriarch created, and performs only the unavoidable steps. They end with a commit that a standby has
+// acknowledged, but nothing is fenced. Each cluster can be used for only one switchover.
 type manualSwitchover struct {
 	*matriarch
 	group    int
 	from, to demo.NodeStatus
+	standbys []demo.NodeStatus // the other members of the group
+	restart  *exec.Cmd         // starts the former primary again
 	next     *pgx.Conn         // the server that takes over
 	others   map[int]*pgx.Conn // primaries of the other groups
 	clients  []*client
@@ -44,7 +48,8 @@ func newManualSwitchover(o options) *manualSwitchover {
 }
 
 func (b *manualSwitchover) describe(context.Context) (string, error) {
-	return "hold the clients, stop, promote by signal, update pg_dist_node; no synchronous standby afterwards", nil
+	return "hold the clients, stop, start as a standby, promote by signal, update pg_dist_node with a " +
+		"synchronous commit", nil
 }
 
 // isUsed reports whether the cluster has had its switchover and must be replaced.
@@ -73,10 +78,8 @@ func (b *manualSwitchover) waitHealthy(ctx context.Context) error {
 	return errors.Join(err, c.Close(ctx))
 }
 
-var syncNames = regexp.MustCompile(`(?m)^(synchronous_standby_names|default_transaction_read_only) = .*$`)
-
 // prepare does everything that is possible before clients are affected. It opens sessions, suspends the agents and
-// sentinels, and changes the new primary's parameters.
+// sentinels, and writes the configuration that the group's servers need afterwards.
 func (b *manualSwitchover) prepare(ctx context.Context, group int) error {
 	all, err := b.Status(ctx)
 	if err != nil {
@@ -94,6 +97,9 @@ func (b *manualSwitchover) prepare(ctx context.Context, group int) error {
 	if b.from.Name == "" || b.to.Name == "" {
 		return fmt.Errorf("group %d has no primary or no standby", group)
 	}
+	b.standbys = slices.DeleteFunc(slices.Clone(all), func(n demo.NodeStatus) bool {
+		return n.Group != group || n.Name == b.from.Name || n.Name == b.to.Name
+	})
 	b.next, err = b.open(ctx, b.to)
 	if err != nil {
 		return err
@@ -106,9 +112,6 @@ func (b *manualSwitchover) prepare(ctx context.Context, group int) error {
 			}
 		}
 	}
-	if err := b.checkpoint(ctx); err != nil {
-		return err
-	}
 	for _, n := range all {
 		if err := process.Signal(n.Pids.Agent, syscall.SIGSTOP); err != nil {
 			return err
@@ -117,35 +120,101 @@ func (b *manualSwitchover) prepare(ctx context.Context, group int) error {
 			return err
 		}
 	}
-	file := filepath.Join(b.to.StateDir, "pg", "managed.conf")
-	text, err := os.ReadFile(file)
-	if err != nil {
+	if err := errors.Join(b.configureCandidate(ctx), b.configureFollowers()); err != nil {
 		return err
 	}
-	if err := os.WriteFile(file, syncNames.ReplaceAll(text, []byte("# $0")), 0o644); err != nil {
+	return b.prepareShutdown(ctx)
+}
+
+// anyStandby is the new primary's synchronous_standby_names.
+const anyStandby = "ANY 1 (*)"
+
+// configureCandidate makes the next primary admit its standbys, and wait for one of them.
+func (b *manualSwitchover) configureCandidate(ctx context.Context) error {
+	file := filepath.Join(b.to.StateDir, "pg", "hba.conf")
+	rules, err := os.ReadFile(file)
+	if err != nil {
 		return err
 	}
 	reloaded := func(ctx context.Context) error {
 		var names string
-		if err := b.next.QueryRow(ctx, "SHOW synchronous_standby_names").Scan(&names); err != nil || names != "" {
-			return fmt.Errorf("synchronous_standby_names is %q: %w", names, err)
+		err := b.next.QueryRow(ctx, "SHOW synchronous_standby_names").Scan(&names)
+		if err == nil && names != anyStandby {
+			err = fmt.Errorf("synchronous_standby_names is %q", names)
 		}
-		return nil
+		return err
 	}
 	return errors.Join(
+		os.WriteFile(file, append([]byte("hostssl replication postgres 127.0.0.0/8 trust\n"), rules...), 0o644),
+		overrideParameters(b.to, "synchronous_standby_names = '"+anyStandby+"'"),
 		process.Signal(b.to.Pids.Postmaster, syscall.SIGHUP),
 		retryUntil(ctx, "wait for the configuration reload", healthyTimeout, reloaded),
 	)
 }
 
-// checkpoint runs a checkpoint so that the shutdown has little to write, as Matriarch's switchover does.
-func (b *manualSwitchover) checkpoint(ctx context.Context) error {
+// configureFollowers makes the other servers follow the next primary from their next start or reload on.
+func (b *manualSwitchover) configureFollowers() error {
+	upstream := fmt.Sprintf("primary_conninfo = 'host=%s port=%d user=postgres sslmode=require'\n"+
+		"primary_slot_name = ''", b.to.Address, b.to.Port)
+	err := errors.Join(overrideParameters(b.from, upstream),
+		os.WriteFile(filepath.Join(b.from.DataDir, "standby.signal"), nil, 0o644))
+	for _, n := range b.standbys {
+		err = errors.Join(err, overrideParameters(n, upstream))
+	}
+	if err == nil {
+		b.restart, err = copyServerCommand(b.from)
+	}
+	return err
+}
+
+// overrideParameters replaces a server's postgresql.auto.conf.
+func overrideParameters(n demo.NodeStatus, lines string) error {
+	return os.WriteFile(filepath.Join(n.DataDir, "postgresql.auto.conf"), []byte(lines+"\n"), 0o644)
+}
+
+// copyServerCommand returns the command with which a running server was started.
+func copyServerCommand(n demo.NodeStatus) (*exec.Cmd, error) {
+	found, err := process.List(func(p process.Process) bool { return p.PID == n.Pids.Postmaster })
+	if err != nil || len(found) == 0 {
+		return nil, cmp.Or(err, fmt.Errorf("node %s has no postmaster", n.Name))
+	}
+	var owner syscall.Stat_t
+	if err := syscall.Stat(n.DataDir, &owner); err != nil {
+		return nil, err
+	}
+	cmd := &exec.Cmd{Path: found[0].Args[0], Args: found[0].Args, Dir: n.DataDir}
+	cmd.Env = append(os.Environ(), "HOME="+n.DataDir) // libpq fails if it may not read the home directory.
+	if os.Geteuid() == 0 {
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: owner.Uid, Gid: owner.Gid}}
+	}
+	return cmd, nil
+}
+
+// prepareShutdown runs a checkpoint and fills most of the WAL segment, as Matriarch's switchover does.
+func (b *manualSwitchover) prepareShutdown(ctx context.Context) error {
+	const pad = `SELECT pg_logical_emit_message(true, 'bench',
+		repeat('.', 15 * 1024 * 1024 - ((pg_current_wal_insert_lsn() - '0/0') % (16 * 1024 * 1024))::int))`
 	c, err := b.open(ctx, b.from)
 	if err != nil {
 		return err
 	}
 	_, err = c.Exec(ctx, "CHECKPOINT")
+	if err == nil {
+		_, err = c.Exec(ctx, pad)
+	}
 	return errors.Join(err, c.Close(ctx))
+}
+
+// redirectFollowers starts the former primary as a standby, and makes the other standbys follow the next primary.
+func (b *manualSwitchover) redirectFollowers() error {
+	err := b.restart.Start()
+	if err == nil {
+		go func() { _ = b.restart.Wait() }() // The server is killed with its cluster.
+	}
+	for _, n := range b.standbys {
+		err = errors.Join(err, process.Signal(n.Pids.Postmaster, syscall.SIGHUP))
+	}
+	return err
 }
 
 func (b *manualSwitchover) open(ctx context.Context, n demo.NodeStatus) (*pgx.Conn, error) {
@@ -188,6 +257,9 @@ func (b *manualSwitchover) switchover(ctx context.Context, _ int) (s switchoverR
 	if err := process.Signal(b.to.Pids.Postmaster, syscall.SIGUSR1); err != nil {
 		return s, err
 	}
+	if err := b.redirectFollowers(); err != nil {
+		return s, err
+	}
 	if err := pollFast(ctx, "the promotion of "+b.to.Name, func() (bool, error) {
 		var standby bool
 		err := b.next.QueryRow(ctx, "SELECT pg_is_in_recovery()").Scan(&standby)
@@ -197,7 +269,7 @@ func (b *manualSwitchover) switchover(ctx context.Context, _ int) (s switchoverR
 	}
 	did("promote")
 	err = b.updateMetadata(ctx)
-	did("rows")
+	did("commit")
 	return s, err
 }
 
@@ -217,7 +289,7 @@ func (b *manualSwitchover) holdClients() (release func()) {
 }
 
 // updateMetadata points pg_dist_node to the new primary, on all primaries concurrently. It first deletes the row that
-// lists that server as a secondary, which would conflict.
+// lists that server as a secondary, which would conflict. The new primary's commit waits for a standby.
 func (b *manualSwitchover) updateMetadata(ctx context.Context) error {
 	host, text, err := net.SplitHostPort(b.to.Postgres)
 	if err != nil {
@@ -227,6 +299,8 @@ func (b *manualSwitchover) updateMetadata(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	ctx, cancel := context.WithTimeout(ctx, outageWait)
+	defer cancel()
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var errs []error

@@ -144,12 +144,14 @@ type run struct {
 // testCluster is a running cluster with the benchmark's tables.
 type testCluster struct {
 	system
-	name        string
-	coord       []string // proxy addresses for the coordinator's primary, if any
-	slots       []int
-	citus       string
-	runs        int64
-	lastFailure map[int]time.Time
+	name  string
+	coord []string // proxy addresses for the coordinator's primary, if any
+	// holdingProxies make the coordinator's clients wait during its switchover, as the manual switchover does.
+	holdingProxies []string
+	slots          []int
+	citus          string
+	runs           int64
+	lastFailure    map[int]time.Time
 
 	redundant <-chan time.Duration // receives the recovery time of the current run
 }
@@ -261,8 +263,12 @@ func (st *testCluster) clients(sc scenario, first int64) ([]*client, error) {
 	var out []*client
 	for i, k := range sc.listKinds() {
 		hosts := st.hosts(k.entry)
-		if k.entry == coordinator && len(st.coord) > 0 {
+		switch {
+		case k.entry != coordinator:
+		case len(st.coord) > 0:
 			hosts = st.coord
+		case len(st.holdingProxies) > 0 && sc.group == coordinator && sc.kill == "":
+			hosts = st.holdingProxies
 		}
 		dsn, err := st.dsn(hosts)
 		if err != nil {
