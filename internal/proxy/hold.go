@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
@@ -24,6 +25,9 @@ const (
 	maxListed    = 100
 	// minIdleTime is the time without a transaction after which a session will probably stay idle until the pause.
 	minIdleTime = time.Second
+	// minIdleSessions is the number of idle sessions from which the exits of their backends would lengthen the pause.
+	// Fewer keep their backends, which an operation that is rolled back then leaves untouched.
+	minIdleSessions = 20
 	// maxPreparations limits the concurrent logins and probes before the pause, because the servers are still in use.
 	maxPreparations = 4
 	// slowPreparation is the time after which one no longer counts toward that limit. Any role can delay its logins.
@@ -59,6 +63,8 @@ type HoldRequest struct {
 	// Candidate is the node that a switchover will promote. The proxy's own agent looks up CandidateAddr.
 	Candidate     fsm.NodeID `json:"candidate,omitempty"`
 	CandidateAddr string     `json:"candidate_addr,omitempty"`
+	// ClosesIdle makes OpenSpares close the backends of idle sessions.
+	ClosesIdle bool `json:"closes_idle,omitempty"`
 
 	server fsm.NodeID // selects one of the group's servers on the port for standbys
 }
@@ -72,8 +78,8 @@ type HoldResult struct {
 	Unlisted  int                `json:"unlisted,omitempty"` // further unmovable sessions, also those that pass through
 	// HeldMS is how long new transactions have waited for the open ones, in milliseconds. It is 0 after a brief wait.
 	HeldMS int64 `json:"held_ms,omitempty"`
-	// HasUnread means that OpenSpares has run out of time, so some idle sessions may not have been read.
-	HasUnread bool `json:"has_unread,omitempty"`
+	// Unfinished counts the logins and probes for which OpenSpares had no time.
+	Unfinished int `json:"unfinished,omitempty"`
 }
 
 // Add merges another result into r.
@@ -83,7 +89,7 @@ func (r *HoldResult) Add(other HoldResult) {
 	r.Finishing += other.Finishing
 	r.Moving += other.Moving
 	r.HeldMS = max(r.HeldMS, other.HeldMS)
-	r.HasUnread = r.HasUnread || other.HasUnread
+	r.Unfinished += other.Unfinished
 	r.Unlisted += other.Unlisted + len(other.Unmovable) - listed
 	r.Unmovable = append(r.Unmovable, other.Unmovable[:listed]...)
 }
@@ -274,8 +280,7 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 	isOwn := func(h hold) bool { return h.Operation == r.Operation }
 	switch r.Action {
 	case OpenSpares:
-		l.prepareSessions(ctx, t, r.CandidateAddr)
-		return HoldResult{HasUnread: ctx.Err() != nil}, nil
+		return HoldResult{Unfinished: l.prepareSessions(ctx, t, r)}, nil
 	case CountBusy:
 		return HoldResult{Busy: l.holds.countLongBusy(t.key())}, nil
 	case Release:
@@ -315,8 +320,9 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 
 // prepareSessions does the work of a move that need not wait for the pause, until ctx ends. The most useful work comes
 // first: the sessions in use log in to the candidate, the states of the idle ones are read, and then these log in too.
-// Without a candidate there are no logins. The spare backends that are left at the end of the operation are closed.
-func (l *listener) prepareSessions(ctx context.Context, primary Target, candidateAddr string) {
+// Without a candidate there are no logins. The spare backends that are left at the end of the operation are closed. The
+// result is HoldResult.Unfinished.
+func (l *listener) prepareSessions(ctx context.Context, primary Target, r HoldRequest) int {
 	sessions := l.holds.listSessions(primary.key())
 	var inUse, idle []*movableConn
 	for _, c := range sessions {
@@ -327,6 +333,7 @@ func (l *listener) prepareSessions(ctx context.Context, primary Target, candidat
 		}
 	}
 	var calls sync.WaitGroup
+	var unfinished atomic.Int64
 	slots := make(chan struct{}, maxPreparations)
 	startEach := func(sessions []*movableConn, prepare func(*movableConn)) {
 		for _, c := range sessions {
@@ -337,26 +344,37 @@ func (l *listener) prepareSessions(ctx context.Context, primary Target, candidat
 				defer l.recoverFromPanic()
 				defer freeSlot()
 				prepare(c)
+				if ctx.Err() != nil {
+					unfinished.Add(1)
+				}
 			})
 		}
 	}
-	openSpare := func(c *movableConn) { c.session.OpenSpare(ctx, c, candidateAddr) }
+	operation, endOperation := context.WithTimeout(context.WithoutCancel(ctx), maxSpareAge)
 	h := session.NewHold(ctx, primary.Operation, l.holds.customParameters)
 	h.ReadsAhead = true
+	if r.ClosesIdle && len(idle) >= minIdleSessions {
+		h.ClosesUntil = operation
+	}
+	openSpare := func(c *movableConn) { c.session.OpenSpare(ctx, c, r.CandidateAddr) }
 	startEach(inUse, openSpare)
-	startEach(idle, func(c *movableConn) { c.session.ReadAhead(h) })
+	startEach(idle, func(c *movableConn) {
+		if c.session.IdleFor() >= minIdleTime { // The client may have returned since.
+			c.session.ReadAhead(h)
+		}
+	})
 	startEach(idle, openSpare)
 	calls.Wait()
 	go func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxSpareAge)
-		defer cancel()
-		_, _ = l.balancer.awaitTarget(ctx, func(t Target) bool {
+		defer endOperation()
+		_, _ = l.balancer.awaitTarget(operation, func(t Target) bool {
 			return t.Group == primary.Group && t.Operation != primary.Operation
 		})
 		for _, c := range sessions {
 			c.session.DiscardPreparations()
 		}
 	}()
+	return int(unfinished.Load())
 }
 
 // resetOutcome begins the record of a primary's operation with what is known before the primary stops.

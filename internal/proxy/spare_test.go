@@ -97,8 +97,8 @@ func TestPauseDoesNotProbeSessionsThatStayedIdle(t *testing.T) {
 	cancel()
 	result, err := l.proxy.Hold(expired, HoldRequest{Action: OpenSpares, Operation: l.target.Operation})
 	require.NoError(t, err)
-	require.True(t, result.HasUnread, "after a request without time")
-	require.False(t, l.hold(OpenSpares).HasUnread, "after its repetition")
+	require.Positive(t, result.Unfinished, "after a request without time")
+	require.Zero(t, l.hold(OpenSpares).Unfinished, "after its repetition")
 	l.query(woken, "SET my.value = 2")
 	const lastActivity = "SELECT state_change FROM pg_stat_activity WHERE application_name = 'idle'"
 	before := l.runAsSuperuser(lastActivity)

@@ -2,6 +2,7 @@ package switchover
 
 import (
 	"context"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -18,8 +19,9 @@ const (
 	countTimeout = time.Second
 	// holdRetryDelay is how long sessions run freely after an attempt to hold them has failed.
 	holdRetryDelay = 500 * time.Millisecond
-	// readAheadBudget is for how long the proxies are asked again to read their idle sessions.
-	readAheadBudget = 15 * time.Second
+	// minPreparations is the least progress for which a request to prepare the sessions is repeated. Any role can make
+	// its logins slow, and must not be able to delay a switchover for long.
+	minPreparations = 10
 )
 
 // holdSessions makes all proxies park the sessions of the group's primary. For up to pause_lock_timeout it looks for a
@@ -105,14 +107,31 @@ func listMovingProxies(s *fsm.State, g fsm.Group) []fsm.Node {
 func (pl Planner) prepareSessions(ctx context.Context, s *fsm.State, g fsm.Group, candidate fsm.NodeID) {
 	answered, _ := pl.countBusySessions(ctx, s, g)
 	request := newHoldRequest(g, proxy.OpenSpares)
-	// A request without a candidate only reads.
-	result := proxy.HoldResult{HasUnread: true}
-	for deadline := time.Now().Add(readAheadBudget); result.HasUnread && time.Now().Before(deadline); {
-		answered, result = pl.askProxies(ctx, answered, request)
-	}
+	answered = pl.repeatWhileAdvancing(ctx, answered, request) // A request without a candidate only reads.
 	if g.Op.Kind == fsm.Switchover {
 		request.Candidate = candidate
-		pl.askProxies(ctx, answered, request)
+		pl.repeatWhileAdvancing(ctx, answered, request)
+	}
+}
+
+// closeIdleBackends makes all proxies close the backends of their idle sessions, whose exits would delay the shutdown.
+func (pl Planner) closeIdleBackends(ctx context.Context, s *fsm.State, g fsm.Group) {
+	answered, _ := pl.countBusySessions(ctx, s, g)
+	request := newHoldRequest(g, proxy.OpenSpares)
+	request.ClosesIdle = true
+	pl.repeatWhileAdvancing(ctx, answered, request)
+}
+
+// repeatWhileAdvancing sends a request until the proxies have finished its work, or make too little progress. It
+// returns the nodes that have answered.
+func (pl Planner) repeatWhileAdvancing(ctx context.Context, nodes []fsm.Node, request proxy.HoldRequest) []fsm.Node {
+	for before := math.MaxInt; ; {
+		var result proxy.HoldResult
+		nodes, result = pl.askProxies(ctx, nodes, request)
+		if result.Unfinished == 0 || before-result.Unfinished < minPreparations {
+			return nodes
+		}
+		before = result.Unfinished
 	}
 }
 

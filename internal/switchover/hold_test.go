@@ -2,9 +2,9 @@ package switchover
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -16,9 +16,9 @@ import (
 	"matriarch/transport/rpc"
 )
 
-func TestIdleSessionsAreReadBeforeOneRoundOfLogins(t *testing.T) {
-	const requestTime = 5 * time.Second
-	for needed, want := range map[int]int{1: 1, 2: 2, 100: int(readAheadBudget / requestTime)} {
+func TestSessionsArePreparedWhileThatAdvances(t *testing.T) {
+	const sessions = 1000
+	for perRequest, requests := range map[int]int{sessions: 1, 100: 10, minPreparations - 1: 2, 0: 2} {
 		synctest.Test(t, func(t *testing.T) {
 			s := viewtest.State()
 			g := s.Groups[0]
@@ -28,15 +28,17 @@ func TestIdleSessionsAreReadBeforeOneRoundOfLogins(t *testing.T) {
 			s.Nodes[self.ID] = self
 			router := rpc.NewRouter(self.ID, transport.NewRPCServer(nil), nil)
 			var candidates []fsm.NodeID
+			done := map[fsm.NodeID]int{}
 			proxy.HoldSessions.Handle(router, func(_ context.Context, r proxy.HoldRequest) (proxy.HoldResult, error) {
 				if r.Action == proxy.OpenSpares {
-					time.Sleep(requestTime)
+					done[r.Candidate] += perRequest
 					candidates = append(candidates, r.Candidate)
 				}
-				return proxy.HoldResult{HasUnread: len(candidates) < needed}, nil
+				return proxy.HoldResult{Unfinished: sessions - done[r.Candidate]}, nil
 			})
 			Planner{Env: &env.Env{Router: router}}.prepareSessions(t.Context(), s, g, "candidate")
-			require.Equal(t, append(make([]fsm.NodeID, want), "candidate"), candidates, "%d reads are needed", needed)
+			want := append(make([]fsm.NodeID, requests), slices.Repeat([]fsm.NodeID{"candidate"}, requests)...)
+			require.Equal(t, want, candidates, "with %d sessions in each request", perRequest)
 		})
 	}
 }

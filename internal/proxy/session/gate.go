@@ -81,7 +81,10 @@ func (s *Session) admit(messageType byte) error {
 			}
 			continue
 		}
-		s.hasDelayedMessage = true
+		if !s.hasDelayedMessage {
+			s.hasDelayedMessage = true
+			s.changed.Broadcast() // A closed session now needs a backend.
+		}
 		s.clientIsWaiting.Notify()
 		s.changed.Wait()
 	}

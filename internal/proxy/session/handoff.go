@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgproto3"
 
 	"matriarch/internal/proxy/wire"
 	"matriarch/internal/util/poll"
@@ -118,9 +117,7 @@ func (s *Session) closeBackend(h *Hold, saved state) error {
 	if err != nil {
 		return err
 	}
-	if wire.Write(s.server, &pgproto3.Terminate{}) == nil {
-		_, _ = io.Copy(io.Discard, s.fromServer)
-	}
+	s.terminateBackend()
 	return ErrDetached
 }
 

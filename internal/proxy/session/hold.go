@@ -48,6 +48,8 @@ type Hold struct {
 	Context context.Context
 	// ReadsAhead makes a session continue as soon as its state is saved for the operation. See Session.ReadAhead.
 	ReadsAhead bool
+	// ClosesUntil, if set with ReadsAhead, makes a session also close its backend. It ends with the operation.
+	ClosesUntil context.Context
 	// OnlyPauses parks sessions whose server stays, so their state is not read.
 	OnlyPauses bool
 	// Detaches marks the hold of Session.Detach. With KeepsPosition, the session continues only on a server that has
@@ -174,6 +176,9 @@ func (s *Session) parkUntilReleasedOrMoved(ctx context.Context, h *Hold, route R
 	if err == nil && h.Operation != "" {
 		saved.operation = h.Operation
 		s.saved.Store(&saved)
+	}
+	if err == nil && h.ClosesUntil != nil {
+		err = s.closeUntilNeeded(ctx, h, saved, route)
 	}
 	if err == nil && h.Operation != "" && !h.ReadsAhead {
 		s.update(func() { s.phase = Parked })

@@ -36,6 +36,15 @@ func openBackend(ctx context.Context, route Route, address string) (*nextBackend
 	return awaitReady(ctx, conn, address)
 }
 
+// openRestoredBackend logs in to a server, and gives the backend a session's state.
+func openRestoredBackend(ctx context.Context, route Route, address string, saved state) (*nextBackend, error) {
+	next, err := openBackend(ctx, route, address)
+	if err != nil {
+		return nil, err
+	}
+	return next, next.runOrClose(ctx, saved.restore)
+}
+
 // awaitReady waits until a backend that has sent AuthenticationOk is ready for queries.
 func awaitReady(ctx context.Context, conn net.Conn, address string) (*nextBackend, error) {
 	n := &nextBackend{conn: conn, address: address, reported: map[string]string{}}
@@ -130,17 +139,18 @@ func (s *Session) move(ctx context.Context, h *Hold, saved state, route Route) (
 		next.close()
 		return err
 	}
-	defer s.acquireMoveSlot(h)()
+	var delay time.Duration
+	if s.isClosed {
+		delay = closedMoveDelay
+	}
+	defer s.acquireMoveSlot(h, delay)()
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()
 	defer context.AfterFunc(server.Lifetime, cancel)()
 	if next == nil || next.address != server.Address || next.runOrClose(ctx, saved.restore) != nil ||
 		!next.hasSeenPromotion(saved) {
 		next.close()
-		next, err = openBackend(ctx, route, server.Address)
-		if err == nil {
-			err = next.runOrClose(ctx, saved.restore)
-		}
+		next, err = openRestoredBackend(ctx, route, server.Address, saved)
 		if err != nil {
 			return err
 		}
@@ -157,21 +167,30 @@ func (n *nextBackend) hasSeenPromotion(restored state) bool {
 	return n.reported["in_hot_standby"] == "off" && (hasOwnValue || n.reported[name] == "off")
 }
 
-// acquireMoveSlot waits for the session's turn to move. Sessions with a waiting client have more slots.
-func (s *Session) acquireMoveSlot(h *Hold) (free func()) {
-	select {
-	case h.idleSlots <- struct{}{}:
-		return newSlotReleaser(h.idleSlots)
-	case <-s.clientIsWaiting:
-		h.waitingSlots <- struct{}{}
-		return newSlotReleaser(h.waitingSlots)
+// acquireMoveSlot waits for the session's turn to move. Sessions with a waiting client have more slots, and the others
+// get none before idleDelay has passed.
+func (s *Session) acquireMoveSlot(h *Hold, idleDelay time.Duration) (free func()) {
+	var idleSlots chan struct{}
+	for delayEnd := time.After(idleDelay); ; {
+		select {
+		case <-delayEnd:
+			idleSlots = h.idleSlots
+		case idleSlots <- struct{}{}:
+			return newSlotReleaser(idleSlots)
+		case <-s.clientIsWaiting:
+			h.waitingSlots <- struct{}{}
+			return newSlotReleaser(h.waitingSlots)
+		}
 	}
 }
 
 // continueOn connects the client to a restored backend.
 func (s *Session) continueOn(server Server, next *nextBackend) error {
 	s.useServer(server)
-	s.update(func() { s.backendCancelKey = next.cancelKey })
+	s.update(func() {
+		s.backendCancelKey = next.cancelKey
+		s.isClosed = false
+	})
 	return next.writeParameters(s.toClient)
 }
 

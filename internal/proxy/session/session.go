@@ -113,6 +113,7 @@ type Session struct {
 	moveFailure         Obstacle // why a switchover or restart has ended the session
 	loginFailure        *pgconn.PgError
 	dismissal           dismissal
+	isClosed            bool // closeUntilNeeded has closed the backend.
 	hasSentTerminate    bool
 	hasClosed           bool // The client has shut down its sending side.
 	hasEnded            bool
@@ -366,6 +367,9 @@ func (s *Session) sendFinalError(cause error) {
 		detail = s.dismissal.detail
 	case s.phase != Running && s.parkedBy.Detaches:
 		detail = fmt.Sprintf("The session could not move to another node: %v.", cause)
+	case s.isClosed && s.phase != Moving:
+		detail = fmt.Sprintf("The session was idle before a switchover or restart, and could not be restored: %v.",
+			cause)
 	case s.phase != Running:
 		detail = fmt.Sprintf("The session could not move to the new primary: %v.", cause)
 	case s.isInSwitchover():
