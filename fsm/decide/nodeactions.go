@@ -85,6 +85,8 @@ type (
 		From  fsm.Timeline // From is the timeline before the promotion.
 		Conf  Conf
 		Armed bool // Armed means that commits will wait for the synchronous standbys from the start.
+		// IsPrepared means that the server is promoted with its present configuration, and gets Conf afterwards.
+		IsPrepared bool
 	}
 	// RecordTimeline creates the members' replication slots, and then records the promotion's new timeline in the Raft
 	// log.

@@ -301,6 +301,10 @@ func (f Facts) wantStandbyConf() Conf {
 	if (f.PG.Streaming || c.NoStream) && f.Conf.Upstream == c.Upstream && f.Conf.Epoch == c.Epoch {
 		c.Phase = Open
 	}
+	if f.shouldAwaitPromotion() && !c.NoStream && c.Via == "" {
+		c.Phase = Closed
+		c.AwaitsPromotion = true
+	}
 	return c
 }
 
@@ -406,7 +410,7 @@ func (f Facts) explainLastExit() fsm.Reason {
 
 // isReplayingForPromotion reports whether this node holds the lease and still has WAL to replay.
 func (f Facts) isReplayingForPromotion() bool {
-	return f.HoldsValidLease && !f.Primary && f.StateIsFresh && !f.PG.ReplayComplete
+	return f.HoldsValidLease && !f.Primary && f.StateIsFresh && !f.hasReplayedAllWAL()
 }
 
 // replayMissedElectedLSN reports whether replay has ended before the LSN that this node reported when it was elected

@@ -236,6 +236,9 @@ type Conf struct {
 	// FetchHistory makes a NoStream standby run a walreceiver only to fetch timeline history files. The walreceiver has
 	// no slot, so it gets no WAL.
 	FetchHistory bool
+	// AwaitsPromotion marks the closed configuration with which the candidate of a switchover follows its stopping
+	// primary. The server can be promoted with it: commits wait until the primary's configuration replaces it.
+	AwaitsPromotion bool
 }
 
 // Equal reports whether two configurations are the same. A nil list equals an empty list.
@@ -258,5 +261,6 @@ func (c Conf) Detached() Conf {
 	c.NoSlot = false
 	c.FetchHistory = false
 	c.InheritedSync = nil
+	c.AwaitsPromotion = false
 	return c
 }

@@ -32,7 +32,7 @@ var promotionRules = []NodeRule{
 	{
 		ID: "R190", Name: "replay WAL before promotion",
 		Why:  "the end of the WAL must be known before a new timeline starts",
-		When: func(f Facts) bool { return f.HoldsValidLease && !f.Primary && !f.PG.ReplayComplete },
+		When: func(f Facts) bool { return f.HoldsValidLease && !f.Primary && !f.hasReplayedAllWAL() },
 		Then: func(f Facts) (Action, fsm.Reason) {
 			return nil, becausef("elected primary for lease epoch %s: replaying WAL before promotion, at %s", f.Epoch,
 				f.PG.LSN)
@@ -67,7 +67,8 @@ var promotionRules = []NodeRule{
 		Why:  "this node holds the lease, and the Raft leader has acknowledged its first renewal",
 		When: func(f Facts) bool { return f.HoldsValidLease && !f.Primary && f.LeaseLeft > 0 },
 		Then: func(f Facts) (Action, fsm.Reason) {
-			return Promote{f.Epoch, f.PG.Timeline, f.wantPrimaryConf(), !f.commitsMayNotWait()},
+			isPrepared := f.isPreparedForPromotion()
+			return Promote{f.Epoch, f.PG.Timeline, f.wantPrimaryConf(), !f.commitsMayNotWait(), isPrepared},
 				becausef("this node holds the lease of epoch %s (valid for %s): promoting at LSN %s", f.Epoch,
 					formatRounded(f.LeaseLeft), f.PG.LSN)
 		},

@@ -42,8 +42,10 @@ type provisioning struct {
 
 // promote makes PostgreSQL writable. The sentinel independently checks the lease deadline once more.
 func (p *promoter) promote(ctx context.Context, t Topology, x decide.Promote) error {
-	if err := p.configurator.Configure(ctx, t, x.Conf); err != nil {
-		return fmt.Errorf("could not configure PostgreSQL for promotion: %w", err)
+	if !x.IsPrepared {
+		if err := p.configurator.Configure(ctx, t, x.Conf); err != nil {
+			return fmt.Errorf("could not configure PostgreSQL for promotion: %w", err)
+		}
 	}
 	if err := p.hooks.PrePromote(ctx, t, x.Epoch); err != nil {
 		return p.releaser.decline(ctx, t.Group.ID, x.Epoch, err)

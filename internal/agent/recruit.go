@@ -10,6 +10,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent/health"
 	"matriarch/internal/util/message"
+	"matriarch/internal/util/poll"
 )
 
 // Recruit handles the Raft leader's request to take part in the election of a primary. The node promises to follow no
@@ -27,6 +28,7 @@ func (a *Agent) RecruitAfter(
 	if a.sentinel.status().Primary { // The answer shows that the lease is revoked, even if the Raft log's disk hangs.
 		a.renewer.urgentReport.Notify()
 	}
+	a.awaitRelease(ctx)
 	var recruit decide.Recruit // The job writes it before it sends the result.
 	result := make(chan error, 1)
 	if err := a.runInLoop(ctx, "taking part in an election", func(loopCtx context.Context) {
@@ -63,6 +65,20 @@ func (a *Agent) RecruitAfter(
 	case <-ctx.Done():
 		return decide.Recruit{}, wrapError("taking part in an election", ctx.Err())
 	}
+}
+
+// releaseNoticeTimeout is how long awaitRelease may delay an answer in an election.
+const releaseNoticeTimeout = 50 * time.Millisecond
+
+// awaitRelease lets the candidate of a switchover learn how its primary has stopped, because a clean shutdown saves it
+// a reload. The Raft leader's request can overtake that log entry.
+func (a *Agent) awaitRelease(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, releaseNoticeTimeout)
+	defer cancel()
+	_ = poll.Until(ctx, time.Millisecond, func() (bool, error) { // The answer does not depend on the entry.
+		g := a.control.group(a.control.State())
+		return !g.Op.IsDemoting(g.Epoch) || g.Op.Kind != fsm.Switchover || g.Op.To != a.self, nil
+	})
 }
 
 // preparePromise cancels the running job, and checks that this node can take part in the election of a primary for

@@ -178,12 +178,21 @@ inline appendSet(set) {
 /*
  * This is Agent.Recruit. The leader keeps the answer even if the member crashes afterwards. A promise only forbids
  * steps, so a lost answer permits nothing that a lost request does not.
+ *
+ * The candidate of a switchover keeps primary_conninfo if the holder has stopped (Conf.MayKeepUpstream). Here, any
+ * member does so, and then promises nothing against the holder. The mutation does not wait for the holder to stop.
  */
+#ifdef NO_SHUTDOWN_CHECK
+#define KEEPS_UPSTREAM(p) (p == holder)
+#else
+#define KEEPS_UPSTREAM(p) (p == holder && !primary[p] && !granted[p])
+#endif
+
 inline recruit(m) {
 	!isLeaseValid && !winnerLineage && !electedCopy && !primary[m] && answer[m] != wal[m] ->
 #ifndef NO_PROMISE
 	for (i : 0 .. 2) {
-		promisedAgainst[i] = promisedAgainst[i] | BIT(m)
+		promisedAgainst[i] = promisedAgainst[i] | (KEEPS_UPSTREAM(i) -> 0 : BIT(m))
 	}
 #endif
 #ifdef NO_HOLDER_PROMISE
@@ -286,7 +295,10 @@ inline grantLease(w, set) {
 
 /* Promotion: internal/agent/promote.go */
 
-/* This is rule R200. The member may not know yet that its lease is revoked. */
+/*
+ * This is rule R200. The member may not know yet that its lease is revoked. With Promote.IsPrepared, it acknowledges no
+ * commit until its next reload, which is the same as a later writeCommit.
+ */
 inline promote(m) {
 	granted[m] ->
 	GOAL(5, "reached two primaries at once\n", primary[0] || primary[1] || primary[2]);

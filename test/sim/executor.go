@@ -69,7 +69,8 @@ func (h executor) Observe(ctx context.Context, r agent.Topology) agent.Observati
 		return o
 	}
 	o.PG.LSN = lsn(len(d.wal))
-	o.PG.SyncOverridden = !p.w.isRemoved(ruleOverride) && !slices.ContainsFunc(r.Group.Sync.Sets, p.conf.Sync.Equal)
+	o.PG.SyncOverridden = !p.w.isRemoved(ruleOverride) && !p.conf.AwaitsPromotion &&
+		!slices.ContainsFunc(r.Group.Sync.Sets, p.conf.Sync.Equal)
 	o.PG.SlotsOutdated = !maps.Equal(d.slots, wantedSlots(r))
 	for _, n := range r.Members {
 		if n.ID == r.Self {

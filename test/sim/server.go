@@ -31,6 +31,7 @@ type server struct {
 	isOlderCopy       bool // The node's record shows that the data directory is an older copy.
 	setAsideCount     int
 	rebuildCount      int // the number of clones and rewinds
+	flushes           int // how often the agent has durably changed the configuration or this record
 	maintenanceNumber uint64
 	primaryEpoch      fsm.Epoch // A manual start yields a primary of this epoch, or a standby if it is zero.
 

@@ -56,6 +56,7 @@ func (h executor) Configure(ctx context.Context, t agent.Topology, c decide.Conf
 	}
 	before := s.conf
 	s.conf = c
+	s.flushes++
 	p := s.proc
 	if p == nil {
 		return nil
@@ -125,7 +126,7 @@ func (h executor) PrepareStart(ctx context.Context, _ agent.Topology, c decide.C
 // RepairRoles does nothing, because the model has no roles.
 func (h executor) RepairRoles(context.Context) error { return nil }
 
-func (h executor) PromiseEpoch(ctx context.Context, _ agent.Topology, e fsm.Epoch) error {
+func (h executor) PromiseEpoch(ctx context.Context, t agent.Topology, e fsm.Epoch) error {
 	if err := h.enter(ctx, 0, 10); err != nil {
 		return err
 	}
@@ -141,6 +142,7 @@ func (h executor) PromiseEpoch(ctx context.Context, _ agent.Topology, e fsm.Epoc
 		return h.restartReceiver(ctx)
 	}
 	s.promise = e
+	s.flushes++
 	if s.w.isRemoved(ruleCredential) {
 		e = fsm.Epoch{}
 	}
@@ -150,8 +152,11 @@ func (h executor) PromiseEpoch(ctx context.Context, _ agent.Topology, e fsm.Epoc
 		return err
 	}
 	if before := p.conf; before.Upstream != "" && before.Epoch.Less(s.promise) {
-		s.conf = before.Detached()
-		p.reload(s.conf)
+		if !before.MayKeepUpstream(t.Group) {
+			s.conf = before.Detached()
+			s.flushes++
+			p.reload(s.conf)
+		}
 		return h.endReceiver(ctx, p, before)
 	}
 	return nil
@@ -172,6 +177,7 @@ func (h executor) SetLineage(made map[fsm.Timeline]fsm.Epoch) error {
 	h.s.w.mu.Lock()
 	defer h.leave()
 	maps.Copy(h.s.lineage, made)
+	h.s.flushes++
 	return nil
 }
 

@@ -13,6 +13,10 @@ func (m *machine) overrideSync(pair fsm.SyncSet) {
 	m.w.recordFaultLocked("%s: synchronous_standby_names is set to %d of %v", m.name, pair.K, pair.S)
 	p.isSyncOverridden = true
 	c := p.conf
+	if c.AwaitsPromotion {
+		c = c.Detached()
+		c.Epoch = p.epoch
+	}
 	c.Sync, c.Order = pair, nil
 	p.reload(c)
 }

@@ -84,6 +84,9 @@ func (cf *Configurator) Configure(ctx context.Context, t agent.Topology, c decid
 	}
 	cf.mu.Lock()
 	isLeaving := streamSource(c) == "" && (streamSource(cf.written) != "" || c.NoStream && !cf.written.NoStream)
+	if cf.written.AwaitsPromotion && c.Upstream == "" && c.Phase != decide.Closed {
+		isLeaving = false // The promotion has ended the walreceiver.
+	}
 	isUnchanged := cf.isInEffect && cf.written.Equal(c)
 	if c.Sync.K == 0 {
 		cf.activation = nil
@@ -169,7 +172,7 @@ func (cf *Configurator) effectiveConf(t agent.Topology, o pgmanager.Observation)
 // PromiseEpoch ensures that this standby never again follows a primary of an epoch below e, much like a vote in Raft.
 // It performs these steps in order: it stores e on disk, deletes the replication credentials of older epochs, clears
 // primary_conninfo, and terminates the walreceiver. The order keeps a new walreceiver from reconnecting to the old
-// primary.
+// primary. The candidate of a switchover keeps primary_conninfo if that primary has shut down cleanly.
 func (cf *Configurator) PromiseEpoch(ctx context.Context, t agent.Topology, e fsm.Epoch) error {
 	if err := cf.pg.State.Promise(e); err != nil {
 		return err
@@ -184,6 +187,9 @@ func (cf *Configurator) PromiseEpoch(ctx context.Context, t agent.Topology, e fs
 	current := cf.effectiveConf(t, o)
 	if current.Upstream != "" && !current.Epoch.Less(e) {
 		return nil // The standby already follows the promised epoch.
+	}
+	if current.MayKeepUpstream(t.Group) {
+		return cf.pg.Host.Postmaster.TerminateWALReceiver(ctx)
 	}
 	detached := current.Detached()
 	settings, err := cf.prepareSettings(t, detached)

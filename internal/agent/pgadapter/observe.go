@@ -154,7 +154,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	out.PG.Senders = memberSenders(t, o)
 	out.SenderPIDs, out.ConsumerPIDs = listSenderPIDs(t, o)
 	out.OldestWaitingCommit, out.Inserted = o.OldestWaitingCommit, o.InsertLSN
-	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t)
+	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t) && !hasStandbyConf(t, o)
 	out.FalseStandby = ob.findFalseStandby(ctx, t, o)
 	out.PG.SlotsOutdated = memberSlotsDiffer(withRetentionSlot(t, memberSlots(t)), o)
 	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.slotViewForReport(t, o), pgformat.SlotPrefix)...)

@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/local/serverconfig"
+	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
@@ -74,7 +75,8 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 // staysStandby reports whether c is the configuration of a standby that neither the agent nor an operator is about to
 // promote. Such a standby has no upstream just after its start, and during an election.
 func staysStandby(t agent.Topology, c decide.Conf) bool {
-	return !c.AsyncIfPromoted && (c.Upstream != "" || c.Epoch.IsZero() && t.Group.Lease.Holder != t.Self)
+	return !c.AsyncIfPromoted && !c.AwaitsPromotion &&
+		(c.Upstream != "" || c.Epoch.IsZero() && t.Group.Lease.Holder != t.Self)
 }
 
 // prepareUpstream writes the walreceiver's password file, and returns the parameters for primary_conninfo and
@@ -184,6 +186,12 @@ func matchesSyncSet(value string, t agent.Topology) bool {
 	return slices.ContainsFunc(t.Group.Sync.Sets, func(p fsm.SyncSet) bool {
 		return pgformat.SyncNamesMatch(value, p.K, standbyNames(t, p.S, t.Group.Epoch))
 	})
+}
+
+// hasStandbyConf reports whether a promoted server still has its configuration decide.Conf.AwaitsPromotion, with which
+// every commit waits.
+func hasStandbyConf(t agent.Topology, o pgmanager.Observation) bool {
+	return o.Conninfo != "" && o.SyncNames == syncNames(t, decide.Conf{})
 }
 
 // hbaHosts returns the distinct hosts of the addresses, in the form that pg_hba.conf needs.
