@@ -22,18 +22,18 @@ func (e transition) recordFormerAddress(n Node) {
 	e.Groups[n.Group] = g
 }
 
-// settledAddress replaces the index in Group.FormerAddresses once no primary lists the address. A standby that had not
-// received the correction may still list it.
+// settledAddress replaces the index in Group.FormerAddresses once the coordinator no longer lists the address. The
+// address stays recorded, because a standby that had not received the correction may still list it.
 const settledAddress = 0
 
-// HasOtherGroupsAddress reports whether a primary's pg_dist_node may still list the address of n for another group.
+// HasOtherGroupsAddress reports whether the coordinator may still list the address of n for another group.
 func (s *State) HasOtherGroupsAddress(n Node) bool {
 	return slices.ContainsFunc(s.GroupIDs(), func(id GroupID) bool {
 		return id != n.Group && s.Groups[id].FormerAddresses[n.Postgres] != settledAddress
 	})
 }
 
-// HasUnsettledAddresses reports whether a primary's pg_dist_node may still list a former address of the group.
+// HasUnsettledAddresses reports whether the coordinator may still list a former address of the group.
 func (g Group) HasUnsettledAddresses() bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(g.FormerAddresses)), func(index uint64) bool {
 		return index != settledAddress
@@ -60,8 +60,8 @@ func (s *State) HasAnyPassedAddress() bool {
 	return false
 }
 
-// FormerAddressesSettle is the command with which the Raft leader records that no primary's pg_dist_node lists a former
-// address any more. The state then keeps only those that another group uses.
+// FormerAddressesSettle is the command with which the Raft leader records that the coordinator's pg_dist_node lists no
+// former address any more.
 type FormerAddressesSettle struct {
 	// Through is the index of the state that the leader has compared with pg_dist_node. Later moves stay unsettled.
 	Through uint64 `json:"through"`
@@ -75,10 +75,8 @@ func (FormerAddressesSettle) since() int { return formerAddressProtocol }
 func (c FormerAddressesSettle) apply(e transition) Result {
 	for id, g := range e.Groups {
 		for address, index := range g.FormerAddresses {
-			if index <= c.Through && e.HasPassedToOtherGroup(id, address) {
+			if index <= c.Through {
 				g.FormerAddresses = cloneWith(g.FormerAddresses, address, settledAddress)
-			} else if index <= c.Through {
-				g.FormerAddresses = cloneWithout(g.FormerAddresses, address)
 			}
 		}
 		e.Groups[id] = g

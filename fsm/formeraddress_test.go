@@ -28,8 +28,9 @@ func TestStateRemembersAnAddressThatPassesToAnotherGroup(t *testing.T) {
 	s, _ = applyAll(t, s, NodePut{Node: moved("a", 0, "c")}, NodePut{Node: moved("b", 1, "d")})
 	require.False(t, s.HasAnyPassedAddress())
 	s, _ = applyAll(t, s, FormerAddressesSettle{Through: s.Index})
-	require.Empty(t, s.Groups[0].FormerAddresses)
-	require.Empty(t, s.Groups[1].FormerAddresses)
+	require.False(t, s.Groups[0].HasUnsettledAddresses() || s.Groups[1].HasUnsettledAddresses())
+	s, _ = applyAll(t, s, NodePut{Node: moved("a", 0, "b")})
+	require.True(t, s.HasPassedToOtherGroup(1, "b:5432"), "an address may be taken long after it was settled")
 }
 
 func TestAddressOfRemovedNodeIsRemembered(t *testing.T) {

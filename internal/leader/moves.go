@@ -2,6 +2,7 @@ package leader
 
 import (
 	"context"
+	"maps"
 	"slices"
 
 	"matriarch/citus"
@@ -17,52 +18,49 @@ type addressCheck struct {
 }
 
 // findAddressObstacle returns why n must not be promoted yet, or the zero Condition. As a primary at another group's
-// former address, n would get that group's queries and DDL from every primary whose pg_dist_node is not corrected. A
-// group without a primary is no obstacle, because its next primary invalidates such rows before it admits clients.
+// former address, n would get that group's DDL from a coordinator whose pg_dist_node is not corrected. A coordinator
+// without a primary is no obstacle, because its next primary invalidates such rows before it admits clients.
+//
+// The same check also corrects the workers' copies. A worker sends no DDL, so one that fails delays nothing.
 func findAddressObstacle(s *fsm.State, n fsm.Node, last *addressCheck) fsm.Condition {
 	if !s.HasOtherGroupsAddress(n) {
 		return fsm.Condition{}
 	}
-	for _, id := range s.GroupIDs() {
-		g := s.Groups[id]
-		if id == n.Group || !g.HasHolder() || g.Retired || g.Lost {
-			continue
-		}
-		if last == nil || last.state.Nodes[n.ID].Postgres != n.Postgres || !last.hasCorrected(g) {
-			why := "pg_dist_node of " + s.Label(id).String() + " may still list its address for another group"
-			if g.Maintenance != nil {
-				why += "; that group is in maintenance mode, and its primary must run"
+	leadsElsewhere := func(row citus.RowStatus) bool { return row.Group == n.Group || row.Actual != n.Postgres }
+	isChecked := last != nil && last.state.Nodes[n.ID].Postgres == n.Postgres
+	if isChecked && (n.Group == 0 || !s.Groups[0].HasHolder() || last.holdsForCoordinator(leadsElsewhere)) {
+		return fsm.Condition{}
+	}
+	why := "the coordinator's pg_dist_node may still list its address for another group"
+	if s.Groups[0].Maintenance != nil {
+		why += "; the coordinator is in maintenance mode, and its primary must run"
+	}
+	return fsm.CannotPromote.With(why, false, false)
+}
+
+// holdsForCoordinator reports whether the check has read the coordinator's pg_dist_node in every database, and whether
+// isWanted is true for each primary's row as it was read.
+func (c *addressCheck) holdsForCoordinator(isWanted func(citus.RowStatus) bool) bool {
+	readDatabases := 0
+	for _, database := range c.report.Rows {
+		for _, row := range database.Rows {
+			switch {
+			case row.Role != plan.RolePrimary:
+			case !isWanted(row):
+				return false
+			case row.Group == 0 && row.Answered:
+				readDatabases++
 			}
-			return fsm.CannotPromote.With(why, false, false)
 		}
 	}
-	return fsm.Condition{}
+	return readDatabases >= len(c.state.Cluster.Settings.Databases)
 }
 
-// hasCorrected reports whether the check has left the right addresses in every database of the current primary of g.
-func (c *addressCheck) hasCorrected(g fsm.Group) bool {
-	if checked := c.state.Groups[g.ID]; checked.Epoch != g.Epoch || !checked.IsOpen() {
-		return false
-	}
-	hasAnswered := func(row citus.RowStatus) bool {
-		return row.Group == g.ID && row.Role == plan.RolePrimary && row.Answered
-	}
-	isInDoubt := func(r citus.Report) bool { // The report of an activation may be older than the state.
-		return r.Misroutes || r.UnderWay.Is(plan.ActivationRuns) || !slices.ContainsFunc(r.Rows, hasAnswered)
-	}
-	return len(c.report.Rows) >= len(c.state.Cluster.Settings.Databases) &&
-		!slices.ContainsFunc(c.report.Rows, isInDoubt)
-}
-
-// maySettleAddresses reports whether the state has unsettled addresses that no primary's pg_dist_node lists any more.
-func (c *addressCheck) maySettleAddresses() (hasUnsettled bool) {
-	for _, g := range c.state.Groups {
-		if g.SystemID != "" && !g.Retired && !g.Lost && !c.hasCorrected(g) {
-			return false
-		}
-		hasUnsettled = hasUnsettled || g.HasUnsettledAddresses()
-	}
-	return hasUnsettled
+// maySettleAddresses reports whether the state has unsettled addresses that the coordinator no longer lists.
+func (c *addressCheck) maySettleAddresses() bool {
+	isCorrect := func(row citus.RowStatus) bool { return row.Actual == row.Wanted }
+	return slices.ContainsFunc(slices.Collect(maps.Values(c.state.Groups)), fsm.Group.HasUnsettledAddresses) &&
+		c.holdsForCoordinator(isCorrect)
 }
 
 // recordAddressCheck keeps a check for the elections, and ends their waiting once all rows are correct.

@@ -31,45 +31,42 @@ func newMovedState(open ...fsm.GroupID) *fsm.State {
 	return s
 }
 
-func newAddressCheck(s *fsm.State, answered ...fsm.GroupID) *addressCheck {
-	var report citus.Report
-	for _, id := range answered {
-		report.Rows = append(report.Rows, citus.RowStatus{Group: id, Role: plan.RolePrimary, Answered: true})
+// newAddressCheck returns a check in which the coordinator has listed the given address for group 2.
+func newAddressCheck(s *fsm.State, hasCoordinatorAnswered bool, listed string) *addressCheck {
+	rows := []citus.RowStatus{
+		{Group: 0, Role: plan.RolePrimary, Answered: hasCoordinatorAnswered},
+		{Group: 2, Role: plan.RolePrimary, Wanted: "w2:5432", Actual: listed},
 	}
-	return &addressCheck{s, MetadataReport{Rows: []citus.Report{report}}}
+	return &addressCheck{s, MetadataReport{Rows: []citus.Report{{Rows: rows}}}}
 }
 
-func TestNodeAtAnotherGroupsAddressWaitsForEveryPrimary(t *testing.T) {
+func TestNodeAtAnotherGroupsAddressWaitsForCoordinatorsRows(t *testing.T) {
 	s := newMovedState(0, 2)
 	mayWin := func(s *fsm.State, id fsm.NodeID, check *addressCheck) bool {
 		return findAddressObstacle(s, s.Nodes[id], check).Code == ""
 	}
-	require.True(t, mayWin(s, "w1", newAddressCheck(s, 0, 2)))
+	require.True(t, mayWin(s, "w1", newAddressCheck(s, true, "w2:5432")), "a silent worker delays nothing")
+	require.True(t, mayWin(s, "w1", newAddressCheck(s, true, "matriarch-parked-2:5432")))
 	require.True(t, mayWin(s, "w2", nil), "no row of another group has this address")
-	require.True(t, mayWin(newMovedState(), "w1", nil), "later primaries invalidate the rows themselves")
+	down := newMovedState(2)
+	require.True(t, mayWin(down, "w1", newAddressCheck(down, false, "none")), "its next primary invalidates the row")
 
-	misrouting := newAddressCheck(s, 0, 2)
-	misrouting.report.Rows[0].Misroutes = true
 	beforeMove := newMovedState(0, 2)
 	beforeMove.Nodes["w1"] = fsm.Node{ID: "w1", Group: 1, Postgres: "earlier:5432"}
 	for name, check := range map[string]*addressCheck{
-		"a new leader has checked nothing":      nil,
-		"a worker has not answered":             newAddressCheck(s, 0),
-		"a row could not be corrected":          misrouting,
-		"the check began before the move":       newAddressCheck(beforeMove, 0, 2),
-		"a worker has returned since the check": newAddressCheck(newMovedState(0), 0, 2),
-		"no database was checked":               {state: s},
+		"a new leader has checked nothing":   nil,
+		"the coordinator has not answered":   newAddressCheck(s, false, "none"),
+		"the coordinator lists that address": newAddressCheck(s, true, "w1:5432"),
+		"the check began before the move":    newAddressCheck(beforeMove, true, "w2:5432"),
+		"no database was checked":            {state: s},
 	} {
 		require.False(t, mayWin(s, "w1", check), name)
 	}
 }
 
-func TestFormerAddressesSettleOnceAllGroupsAreCorrected(t *testing.T) {
-	s := newMovedState(0, 1)
-	require.True(t, newAddressCheck(s, 0, 1).maySettleAddresses(), "a group without data has no rows")
-	g := s.Groups[2]
-	g.SystemID = "2"
-	s.Groups[2] = g
-	require.False(t, newAddressCheck(s, 0, 1).maySettleAddresses(), "group 2 may return")
-	require.True(t, newAddressCheck(newMovedState(0, 1, 2), 0, 1, 2).maySettleAddresses())
+func TestFormerAddressesSettleOnceCoordinatorsRowsAreCorrect(t *testing.T) {
+	s := newMovedState(0, 1, 2)
+	require.True(t, newAddressCheck(s, true, "w2:5432").maySettleAddresses())
+	require.False(t, newAddressCheck(s, true, "w1:5432").maySettleAddresses())
+	require.False(t, newAddressCheck(s, false, "w2:5432").maySettleAddresses())
 }

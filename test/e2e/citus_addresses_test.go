@@ -51,10 +51,12 @@ func TestWorkersExchangeAddresses(t *testing.T) {
 		return nil
 	})
 
-	// This time, the coordinator keeps running.
+	// This time, the coordinator keeps running, and a prepared transaction keeps a worker's rows from being changed.
+	a.Exec("app", "BEGIN; LOCK pg_dist_node IN SHARE MODE; PREPARE TRANSACTION 'migration'")
 	exchangeAddresses(t, a, b)
 	a.Start()
 	b.Start()
+	c.WaitPrimary(1).Exec("app", "ROLLBACK PREPARED 'migration'")
 	c.WaitHealthy()
 	waitMetadataInSync(c, coordinator)
 	require.Equal(t, 100, query[int](t, coordinator, "SELECT count(*) FROM fresh"))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -16,6 +17,9 @@ import (
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager"
 )
+
+// workerInvalidationTimeout limits how long an address that has passed to another group delays a worker's promotion.
+const workerInvalidationTimeout = time.Second
 
 // AddressInvalidator is an agent.Promoter that also invalidates outdated addresses in pg_dist_node. After a disaster
 // recovery of the cluster, those addresses may belong to servers that are no longer part of it. After a move of
@@ -62,6 +66,22 @@ func (p *AddressInvalidator) invalidateAddresses(ctx context.Context) error {
 	isOutdated := func(g fsm.GroupID, a plan.Addr) bool {
 		return s.HasPassedToOtherGroup(g, a.String()) || isRecovered && !slices.Contains(s.Cluster.Origin.Awaited, g)
 	}
+	if !isRecovered && group.ID != 0 {
+		// A prepared transaction can hold the lock, and is decided only after the worker has opened. A worker sends no
+		// DDL, so its outdated rows cause only errors until the Raft leader has corrected them.
+		ctx, cancel := context.WithTimeout(ctx, workerInvalidationTimeout)
+		defer cancel()
+		_ = p.invalidateInAllDatabases(ctx, s, group, isOutdated)
+		return nil
+	}
+	return p.invalidateInAllDatabases(ctx, s, group, isOutdated)
+}
+
+func (p *AddressInvalidator) invalidateInAllDatabases(
+	ctx context.Context, s *fsm.State, group fsm.Group, isOutdated func(fsm.GroupID, plan.Addr) bool,
+) error {
+	isAfterSiteFailover := s.AwaitsFirstPrimary(group.ID) &&
+		s.Cluster.Sites.Failover.Incarnation > group.Sync.Confirmed.Inc
 	for _, database := range s.Cluster.Settings.Databases {
 		if epoch, _ := p.invalidated.Load(database); epoch == group.Epoch {
 			continue
@@ -72,7 +92,7 @@ func (p *AddressInvalidator) invalidateAddresses(ctx context.Context) error {
 		}
 		if err == nil {
 			err = citus.InvalidateAddresses(ctx, conn, isOutdated)
-			if err == nil && isRecovered && s.Cluster.Sites.Failover.Incarnation > group.Sync.Confirmed.Inc {
+			if err == nil && isAfterSiteFailover {
 				err = pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{AccessMode: pgx.ReadWrite}, func(pgx.Tx) error {
 					return citus.AfterRestore(ctx, conn) // The slots of shard moves have stayed at the former site.
 				})
