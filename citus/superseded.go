@@ -3,18 +3,23 @@ package citus
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 )
 
 // supersededPrefix begins the host name in a pg_dist_node row whose address may be outdated. libpq takes such a name
 // for a socket directory, so a connection fails at once and without a DNS query.
 const supersededPrefix = "/superseded/"
+
+// invalidationLockTimeout is the time after which an attempt fails, so that 'matriarch status' shows the reason.
+const invalidationLockTimeout = 5 * time.Second
 
 // InvalidateAddresses replaces the host names in pg_dist_node of the connected database with unreachable names, in the
 // rows for which isOutdated returns true. A new primary calls it before it accepts clients, if those rows
@@ -41,8 +46,10 @@ func InvalidateAddresses(ctx context.Context, conn *pgx.Conn, isOutdated func(fs
 			return err
 		}
 		// The lock keeps Citus' daemon from copying the old rows to workers.
-		if err := metadata.LockRows(ctx, tx); err != nil {
-			return err
+		lockCtx, cancel := context.WithTimeout(ctx, invalidationLockTimeout)
+		defer cancel()
+		if err := metadata.LockRows(lockCtx, tx); err != nil {
+			return message.Errorf("%w;\nHINT: a transaction in pg_prepared_xacts may hold a lock on that table", err)
 		}
 		_, err = tx.Exec(ctx, update, supersededPrefix, outdated)
 		return err

@@ -48,16 +48,16 @@ func (s *State) HasPassedToOtherGroup(id GroupID, address string) bool {
 	})
 }
 
-// HasAnyPassedAddress reports whether HasPassedToOtherGroup is true for any group and address.
-func (s *State) HasAnyPassedAddress() bool {
+// ListPassedAddresses returns the addresses for which HasPassedToOtherGroup is true, in no particular order.
+func (s *State) ListPassedAddresses() (passed []string) {
 	for id, g := range s.Groups {
 		for address := range g.FormerAddresses {
 			if s.HasPassedToOtherGroup(id, address) {
-				return true
+				passed = append(passed, address)
 			}
 		}
 	}
-	return false
+	return passed
 }
 
 // FormerAddressesSettle is the command with which the Raft leader records that the coordinator's pg_dist_node lists no

@@ -26,7 +26,7 @@ func TestStateRemembersAnAddressThatPassesToAnotherGroup(t *testing.T) {
 	require.True(t, s.HasPassedToOtherGroup(1, "b:5432"), "a standby may have missed the correction")
 
 	s, _ = applyAll(t, s, NodePut{Node: moved("a", 0, "c")}, NodePut{Node: moved("b", 1, "d")})
-	require.False(t, s.HasAnyPassedAddress())
+	require.Empty(t, s.ListPassedAddresses())
 	s, _ = applyAll(t, s, FormerAddressesSettle{Through: s.Index})
 	require.False(t, s.Groups[0].HasUnsettledAddresses() || s.Groups[1].HasUnsettledAddresses())
 	s, _ = applyAll(t, s, NodePut{Node: moved("a", 0, "b")})

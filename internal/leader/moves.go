@@ -21,7 +21,7 @@ type addressCheck struct {
 // former address, n would get that group's DDL from a coordinator whose pg_dist_node is not corrected. A coordinator
 // without a primary is no obstacle, because its next primary invalidates such rows before it admits clients.
 //
-// The same check also corrects the workers' copies. A worker sends no DDL, so one that fails delays nothing.
+// The same check also corrects the workers' copies. They cannot misplace a shard, so a failure delays nothing.
 func findAddressObstacle(s *fsm.State, n fsm.Node, last *addressCheck) fsm.Condition {
 	if !s.HasOtherGroupsAddress(n) {
 		return fsm.Condition{}
@@ -56,6 +56,22 @@ func (c *addressCheck) holdsForCoordinator(isWanted func(citus.RowStatus) bool) 
 	return readDatabases >= len(c.state.Cluster.Settings.Databases)
 }
 
+// addPostponedDatabases copies the rows of the databases that this check had no time for from the previous one, unless
+// a node has moved since.
+func (c *addressCheck) addPostponedDatabases(previous *addressCheck) {
+	hasSameAddress := func(a, b fsm.Node) bool { return a.Postgres == b.Postgres }
+	if previous == nil || !maps.EqualFunc(c.state.Nodes, previous.state.Nodes, hasSameAddress) {
+		return
+	}
+	c.report.Rows = slices.Clone(c.report.Rows) // The published report shares them.
+	for _, earlier := range previous.report.Rows {
+		isPostponed := func(r citus.Report) bool { return r.Database == earlier.Database && r.Rows == nil }
+		if i := slices.IndexFunc(c.report.Rows, isPostponed); i >= 0 {
+			c.report.Rows[i] = earlier
+		}
+	}
+}
+
 // maySettleAddresses reports whether the state has unsettled addresses that the coordinator no longer lists.
 func (c *addressCheck) maySettleAddresses() bool {
 	isCorrect := func(row citus.RowStatus) bool { return row.Actual == row.Wanted }
@@ -65,6 +81,7 @@ func (c *addressCheck) maySettleAddresses() bool {
 
 // recordAddressCheck keeps a check for the elections, and ends their waiting once all rows are correct.
 func (l *Leader) recordAddressCheck(ctx context.Context, lead Leadership, check *addressCheck) {
+	check.addPostponedDatabases(l.lastAddressCheck.Load())
 	l.lastAddressCheck.Store(check)
 	if check.maySettleAddresses() {
 		_, _ = lead.Submit(ctx, fsm.FormerAddressesSettle{Through: check.state.Index}) // The next check repeats it.

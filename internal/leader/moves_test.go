@@ -70,3 +70,14 @@ func TestFormerAddressesSettleOnceCoordinatorsRowsAreCorrect(t *testing.T) {
 	require.False(t, newAddressCheck(s, true, "w1:5432").maySettleAddresses())
 	require.False(t, newAddressCheck(s, false, "w2:5432").maySettleAddresses())
 }
+
+func TestAddressCheckAddsUpOverSlowRounds(t *testing.T) {
+	s := newMovedState(0, 1, 2)
+	next := &addressCheck{s, MetadataReport{Rows: []citus.Report{{}}}}
+	beforeMove := newMovedState(0, 1, 2)
+	beforeMove.Nodes["w1"] = fsm.Node{ID: "w1", Group: 1, Postgres: "earlier:5432"}
+	next.addPostponedDatabases(newAddressCheck(beforeMove, true, "w2:5432"))
+	require.False(t, next.maySettleAddresses())
+	next.addPostponedDatabases(newAddressCheck(s, true, "w2:5432"))
+	require.True(t, next.maySettleAddresses())
+}

@@ -51,12 +51,17 @@ func TestWorkersExchangeAddresses(t *testing.T) {
 		return nil
 	})
 
-	// This time, the coordinator keeps running, and a prepared transaction keeps a worker's rows from being changed.
-	a.Exec("app", "BEGIN; LOCK pg_dist_node IN SHARE MODE; PREPARE TRANSACTION 'migration'")
+	// This time, the coordinator keeps running, and a prepared transaction keeps another worker's rows outdated.
+	locked := c.Join(3, "d1")[0]
+	c.WaitHealthy()
+	waitMetadataInSync(c, coordinator)
+	locked.Exec("app", "BEGIN; LOCK pg_dist_node IN SHARE MODE; PREPARE TRANSACTION 'migration'")
 	exchangeAddresses(t, a, b)
 	a.Start()
 	b.Start()
-	c.WaitPrimary(1).Exec("app", "ROLLBACK PREPARED 'migration'")
+	c.WaitPrimary(1)
+	c.WaitPrimary(2)
+	locked.Exec("app", "ROLLBACK PREPARED 'migration'")
 	c.WaitHealthy()
 	waitMetadataInSync(c, coordinator)
 	require.Equal(t, 100, query[int](t, coordinator, "SELECT count(*) FROM fresh"))

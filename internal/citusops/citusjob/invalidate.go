@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -18,8 +17,8 @@ import (
 	"matriarch/pgmanager"
 )
 
-// workerInvalidationTimeout limits how long an address that has passed to another group delays a worker's promotion.
-const workerInvalidationTimeout = time.Second
+// databaseIsClosed is the SQLSTATE of a login to a database that allows no connections, and so has no clients.
+const databaseIsClosed = "55000"
 
 // AddressInvalidator is an agent.Promoter that also invalidates outdated addresses in pg_dist_node. After a disaster
 // recovery of the cluster, those addresses may belong to servers that are no longer part of it. After a move of
@@ -58,41 +57,28 @@ func (p *AddressInvalidator) invalidateAddresses(ctx context.Context) error {
 	s := p.State()
 	group := s.Groups[s.Nodes[p.Self].Group]
 	isRecovered := s.AwaitsFirstPrimary(group.ID)
-	if !s.Cluster.Settings.Citus || !isRecovered && !s.HasAnyPassedAddress() {
+	// A worker's outdated row causes only errors, unless it leads to that worker itself.
+	isHarmful := func(address string) bool { return group.ID == 0 || address == s.Nodes[p.Self].Postgres }
+	if !s.Cluster.Settings.Citus || !isRecovered && !slices.ContainsFunc(s.ListPassedAddresses(), isHarmful) {
 		return nil
 	}
 	// Workers that have yet to be adopted keep their addresses. They were never part of the old cluster, and the leader
 	// has no other address for them.
 	isOutdated := func(g fsm.GroupID, a plan.Addr) bool {
-		return s.HasPassedToOtherGroup(g, a.String()) || isRecovered && !slices.Contains(s.Cluster.Origin.Awaited, g)
+		return isHarmful(a.String()) && s.HasPassedToOtherGroup(g, a.String()) ||
+			isRecovered && !slices.Contains(s.Cluster.Origin.Awaited, g)
 	}
-	if !isRecovered && group.ID != 0 {
-		// A prepared transaction can hold the lock, and is decided only after the worker has opened. A worker sends no
-		// DDL, so its outdated rows cause only errors until the Raft leader has corrected them.
-		ctx, cancel := context.WithTimeout(ctx, workerInvalidationTimeout)
-		defer cancel()
-		_ = p.invalidateInAllDatabases(ctx, s, group, isOutdated)
-		return nil
-	}
-	return p.invalidateInAllDatabases(ctx, s, group, isOutdated)
-}
-
-func (p *AddressInvalidator) invalidateInAllDatabases(
-	ctx context.Context, s *fsm.State, group fsm.Group, isOutdated func(fsm.GroupID, plan.Addr) bool,
-) error {
-	isAfterSiteFailover := s.AwaitsFirstPrimary(group.ID) &&
-		s.Cluster.Sites.Failover.Incarnation > group.Sync.Confirmed.Inc
 	for _, database := range s.Cluster.Settings.Databases {
 		if epoch, _ := p.invalidated.Load(database); epoch == group.Epoch {
 			continue
 		}
 		conn, err := p.PG.Sessions.ConnectToDatabase(ctx, database)
-		if pgxutil.State(err) == noDatabase {
+		if code := pgxutil.State(err); code == noDatabase || code == databaseIsClosed {
 			continue
 		}
 		if err == nil {
 			err = citus.InvalidateAddresses(ctx, conn, isOutdated)
-			if err == nil && isAfterSiteFailover {
+			if err == nil && isRecovered && s.Cluster.Sites.Failover.Incarnation > group.Sync.Confirmed.Inc {
 				err = pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{AccessMode: pgx.ReadWrite}, func(pgx.Tx) error {
 					return citus.AfterRestore(ctx, conn) // The slots of shard moves have stayed at the former site.
 				})
