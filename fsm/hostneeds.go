@@ -25,8 +25,8 @@ const (
 	NeedLibrary        NeedKind = "library"
 	NeedTextSearchFile NeedKind = "text search file"
 	NeedTablespace     NeedKind = "tablespace" // Each host finds this need in its own data directory.
-	// NeedIndexOrder has the order of C.UTF-8 with which indexes were built. Its name is SortOrderParameter if an
-	// operator has stated that order. Otherwise the order is that of the first primary that had such indexes.
+	// NeedIndexOrder has the order of C.UTF-8 with which the indexes were built. If that is not the primary's, it has
+	// the value of SortOrderParameter that confirms their rebuild instead.
 	NeedIndexOrder NeedKind = "index order"
 	// NeedForeignServer names a foreign-data wrapper that has servers. Only a site failover looks at this need.
 	NeedForeignServer NeedKind = "foreign server"

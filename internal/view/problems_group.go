@@ -40,8 +40,8 @@ func (f *problemFinder) checkIndexOrder(g fsm.Group) {
 	outdated, order := g.Host.ListOutdatedIndexes()
 	for _, need := range outdated {
 		p := f.addForGroupOn(problemIndexOrder, g.ID, f.st.State.Name(g.LastHolder), "indexes on text may be corrupt")
-		p.withDetail(fmt.Sprintf("those in %s were not all built with the primary's version %s of C.UTF-8",
-			need.Users, order))
+		p.withDetail(fmt.Sprintf("those in %s were not all built with the primary's version %s of C.UTF-8; "+
+			"after REINDEX, set %s = '%s'", need.Users, order, fsm.SortOrderParameter, need.Version))
 	}
 }
 

@@ -715,10 +715,10 @@ var problemCases = []struct {
 	{
 		"index-order",
 		"group 1: indexes on text may be corrupt: those in app were not all built with the primary's version new of " +
-			"C.UTF-8", 0,
+			"C.UTF-8; after REINDEX, set matriarch.sort_order = 'new@1'", 0,
 		statusWith(editGroup1(func(g *fsm.Group) {
 			g.Host.Needs = []fsm.HostNeed{
-				{Kind: fsm.NeedIndexOrder, Version: "old", Users: "app"},
+				{Kind: fsm.NeedIndexOrder, Version: "new@1", Users: "app"},
 				{Kind: fsm.NeedIndexOrder, Version: "new", Users: "rebuilt"},
 				{Kind: fsm.NeedSortOrder, Version: "new"},
 			}

@@ -30,12 +30,7 @@ SELECT 'ICU locale', coalesce(j ->> 'datlocale', j ->> 'daticulocale'), coalesce
   'default locale'
 FROM db WHERE j ->> 'datlocprovider' = 'i'
 UNION
-SELECT 'sort order', 'C.UTF-8', '', 0, object FROM unversioned
-UNION
-SELECT 'index order', coalesce(split_part(setting, '=', 1), 'C.UTF-8'), coalesce(split_part(setting, '=', 2), ''), 0,
-  object
-FROM unversioned LEFT JOIN (SELECT setting FROM db, pg_db_role_setting, unnest(setconfig) setting
-  WHERE (setdatabase, setrole) = (db.oid, 0) AND starts_with(setting, 'matriarch.sort_order=')) stated ON true
+SELECT kind, 'C.UTF-8', '', 0, object FROM unversioned, unnest(ARRAY['sort order', 'index order']) kind
 UNION
 SELECT 'extension', extname::text, extversion, 0, 'extension ' || extname FROM pg_extension e
 WHERE oid >= 16384 AND (SELECT true FROM pg_depend JOIN pg_proc p ON (p.tableoid, p.oid) = (classid, objid)

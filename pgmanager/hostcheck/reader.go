@@ -23,15 +23,18 @@ var needsSQL string
 
 // databasesSQL lists the databases with the number of rows that were written in each, including its catalogs. A name is
 // read as bytes, because it can have any encoding. The shared catalogs, which have the OID 0, count for postgres.
-// A logical slot has no row, so a hash of its plugin is added to the number. So is one of the database's parameters.
+// A logical slot has no row, so a hash of its plugin is added to the number.
+// The last columns are the database's confirmation and the stored order of all indexes (see indexorder.go).
 const databasesSQL = `SELECT oid, replace(datname::text, E'\\', E'\\\\')::bytea, (
 		SELECT sum(pg_stat_get_db_tuples_inserted(id) + pg_stat_get_db_tuples_updated(id) +
 			pg_stat_get_db_tuples_deleted(id))::int8
 		FROM unnest(ARRAY[oid, CASE datname WHEN 'postgres' THEN 0::oid END]) id) + (
 		SELECT coalesce(sum(DISTINCT hashname(plugin)), 0) FROM pg_replication_slots
-		WHERE database = datname AND NOT temporary) + (
-		SELECT coalesce(sum(hashtext(setconfig::text)), 0) FROM pg_db_role_setting
-		WHERE (setdatabase, setrole) = (d.oid, 0))
+		WHERE database = datname AND NOT temporary), (
+		SELECT convert_to(min(split_part(setting, '=', 2)), 'SQL_ASCII')
+		FROM pg_db_role_setting, unnest(setconfig) setting
+		WHERE (setdatabase, setrole) = (d.oid, 0) AND starts_with(setting, '` + fsm.SortOrderParameter + `=')),
+		(` + storedOrderSQL + `)
 	FROM pg_database d WHERE datallowconn AND datconnlimit <> -2 ORDER BY datname`
 
 const (
@@ -51,7 +54,8 @@ const (
 type Reader struct {
 	Sessions *host.Sessions
 
-	databases map[uint32]*database
+	databases   map[uint32]*database
+	storedOrder string // the order of the indexes as the data records it, or ""
 }
 
 // database is what a Reader knows of one database.
@@ -65,6 +69,9 @@ type database struct {
 	took       time.Duration
 	needs      []fsm.HostNeed
 	err        error
+
+	isKnown      bool   // A read has succeeded.
+	confirmation string // the value of fsm.SortOrderParameter
 }
 
 // Reading is the result of a poll.
@@ -111,12 +118,13 @@ func (r *Reader) listDatabases(ctx context.Context) (all []*database, err error)
 	current := map[uint32]*database{}
 	err = r.Sessions.WithQuietConn(ctx, "list the databases", func(c *pgx.Conn) error {
 		var oid uint32
-		var name []byte
+		var name, confirmation []byte
 		var written int64
 		rows, _ := c.Query(ctx, databasesSQL)
-		_, err := pgx.ForEachRow(rows, []any{&oid, &name, &written}, func() error {
+		_, err := pgx.ForEachRow(rows, []any{&oid, &name, &written, &confirmation, &r.storedOrder}, func() error {
 			db := cmp.Or(r.databases[oid], &database{oid: oid})
 			db.name, db.rows = string(name), written
+			db.confirmation = string(confirmation)
 			current[oid] = db
 			all = append(all, db)
 			return nil
@@ -172,6 +180,7 @@ func (r *Reader) read(ctx context.Context, db *database, now time.Time) {
 		})
 		if err == nil {
 			db.needs = needs
+			db.isKnown = true
 		}
 		return err
 	}, host.Quiet, configureForCatalogs)

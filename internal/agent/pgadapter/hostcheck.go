@@ -1,7 +1,6 @@
 package pgadapter
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/hostcheck"
@@ -128,7 +128,8 @@ func (k *HostKeeper) update(ctx context.Context, seen hostObservation, now time.
 	var sortErr error
 	if mayRecord {
 		needs, sortErr = k.addSortOrder(ctx, needs, g.Host.Needs, seen.openIn)
-		needs = addIndexOrder(needs, g.Host.Needs)
+		changeID := fmt.Sprintf("%.8s-%s", s.Cluster.ID, seen.openIn)
+		sortErr = errors.Join(sortErr, k.setIndexOrder(ctx, needs, g.Host.Needs, changeID))
 	}
 	mayHaveChanged := k.writtenAt.After(k.checkedAt) || len(k.Faults()) > 0 || k.checkErr != nil
 	age := now.Sub(k.checkedAt)
@@ -160,9 +161,7 @@ func keepUnreadNeeds(needs, recorded []fsm.HostNeed) []fsm.HostNeed {
 	needs = slices.Clone(needs)
 	for _, old := range recorded {
 		isKept := old.Kind == fsm.NeedSortOrder || old.Kind == fsm.NeedIndexOrder || old.Kind == fsm.NeedForeignServer
-		isSame := func(need fsm.HostNeed) bool { // The catalogs have a version only for a stated order.
-			return need.Kind == old.Kind && need.Name == old.Name && (need.Version == "" || need.Version == old.Version)
-		}
+		isSame := func(need fsm.HostNeed) bool { return need.Kind == old.Kind && need.Name == old.Name }
 		if isKept && len(needs) < fsm.MaxHostNeeds && !slices.ContainsFunc(needs, isSame) {
 			needs = append(needs, old)
 		}
@@ -172,16 +171,17 @@ func keepUnreadNeeds(needs, recorded []fsm.HostNeed) []fsm.HostNeed {
 
 func isSortOrder(need fsm.HostNeed) bool { return need.Kind == fsm.NeedSortOrder }
 
-// addSortOrder returns the needs with the sort order of this primary's host. It measures that only once in an epoch, so
-// that an upgrade of the host changes the record only after an election. After an error, the recorded order remains.
+// addSortOrder returns a copy of the needs with the sort order of this primary's host. It measures that only once in an
+// epoch, so that an upgrade of the host changes the record only after an election. After an error, the recorded order
+// remains.
 func (k *HostKeeper) addSortOrder(
 	ctx context.Context, needs, recorded []fsm.HostNeed, epoch fsm.Epoch,
 ) ([]fsm.HostNeed, error) {
+	needs = slices.Clone(needs)
 	i := slices.IndexFunc(needs, isSortOrder)
 	if i < 0 {
 		return needs, nil
 	}
-	needs = slices.Clone(needs)
 	if j := slices.IndexFunc(recorded, isSortOrder); j >= 0 {
 		needs[i].Version, needs[i].MeasuredIn = recorded[j].Version, recorded[j].MeasuredIn
 	}
@@ -195,30 +195,24 @@ func (k *HostKeeper) addSortOrder(
 	return needs, err
 }
 
-// mixedOrder is the version of indexes that primaries with different orders have written. It matches no host's order.
-const mixedOrder = "mixed"
+func isIndexOrder(need fsm.HostNeed) bool { return need.Kind == fsm.NeedIndexOrder }
 
-// addIndexOrder returns the needs with the order of the indexes for which no operator has stated one. That is the
-// primary's order at first, and mixedOrder once a host with another order has been promoted.
-func addIndexOrder(needs, recorded []fsm.HostNeed) []fsm.HostNeed {
-	isUnstated := func(need fsm.HostNeed) bool {
-		return need.Kind == fsm.NeedIndexOrder && need.Name != fsm.SortOrderParameter
+// setIndexOrder enters the order of the indexes into needs, with the databases whose indexes await a rebuild.
+func (k *HostKeeper) setIndexOrder(ctx context.Context, needs, recorded []fsm.HostNeed, changeID string) error {
+	i, sorting := slices.IndexFunc(needs, isIndexOrder), slices.IndexFunc(needs, isSortOrder)
+	if i < 0 || sorting < 0 {
+		return nil
 	}
-	findVersion := func(all []fsm.HostNeed, isWanted func(fsm.HostNeed) bool) string {
-		if i := slices.IndexFunc(all, isWanted); i >= 0 {
-			return all[i].Version
-		}
-		return ""
+	var former string
+	if j := slices.IndexFunc(recorded, isIndexOrder); j >= 0 {
+		former = recorded[j].Version
 	}
-	needs = slices.Clone(needs)
-	if i := slices.IndexFunc(needs, isUnstated); i >= 0 {
-		order := findVersion(needs, isSortOrder)
-		needs[i].Version = cmp.Or(findVersion(recorded, isUnstated), order)
-		if order != "" && order != needs[i].Version {
-			needs[i].Version = mixedOrder
-		}
+	order, unconfirmed, err := k.reader.UpdateIndexOrder(ctx, former, needs[sorting].Version, changeID)
+	needs[i].Version = order
+	if len(unconfirmed) > 0 {
+		needs[i].Users = message.List(unconfirmed)
 	}
-	return needs
+	return err
 }
 
 // check updates the result of Faults. A check that fails keeps the faults that were known before. If no check of the

@@ -102,6 +102,10 @@ func TestUncheckedICUCollationIsNotAssumedToMatch(t *testing.T) {
 	require.Zero(t, fault)
 }
 
+func storeIndexOrder(p *pgtest.Node, order string) {
+	p.SQL("ALTER ROLE matriarch_manager IN DATABASE template0 SET matriarch.index_order = '" + order + "'")
+}
+
 func TestAnotherOrderOfCUTF8NeedsAnElection(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE DATABASE shop TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C.UTF-8'")
@@ -134,6 +138,8 @@ func TestAnotherOrderOfCUTF8NeedsAnElection(t *testing.T) {
 	first := serve(1)
 	require.NotEmpty(t, first)
 	require.Empty(t, findFaults())
+	require.True(t, pgtest.Value[bool](p, "SELECT EXISTS (SELECT FROM pg_db_role_setting "+
+		"WHERE 'matriarch.index_order="+first+"' = ANY (setconfig))"), "a backup contains the order")
 
 	needs := s.Groups[0].Host.Needs
 	listOutdated := func() []fsm.HostNeed {
@@ -146,6 +152,7 @@ func TestAnotherOrderOfCUTF8NeedsAnElection(t *testing.T) {
 			needs[i].Version = "former" // The host has been upgraded since the record.
 		}
 	}
+	storeIndexOrder(p, "former")
 	require.Equal(t, "former", serve(1), "only the agent has restarted")
 	require.True(t, findFaults().Has(fsm.CollationMismatch))
 	require.Equal(t, first, serve(2))
@@ -154,11 +161,58 @@ func TestAnotherOrderOfCUTF8NeedsAnElection(t *testing.T) {
 	serve(3)
 	require.Len(t, listOutdated(), 1, "the indexes have not been rebuilt")
 	require.Contains(t, listOutdated()[0].Users, "shop")
-	require.Equal(t, mixedOrder, listOutdated()[0].Version, "a return to the former host repairs nothing")
-	for _, database := range []string{"shop", "postgres", "template1"} {
-		p.SQL("ALTER DATABASE " + database + " SET " + fsm.SortOrderParameter + " = '" + first + "'")
+	confirm := func(value string) {
+		for _, database := range []string{"shop", "postgres", "template1"} {
+			p.SQL("ALTER DATABASE " + database + " SET " + fsm.SortOrderParameter + " = '" + value + "'")
+		}
 	}
+	confirm(listOutdated()[0].Version)
 	serve(3)
+	require.Empty(t, listOutdated())
+
+	p.SQL("CREATE DATABASE later TEMPLATE shop")
+	serve(4)
+	require.Empty(t, listOutdated(), "a new database needs no confirmation")
+
+	storeIndexOrder(p, "other@5") // Another host has been the primary.
+	serve(6)
+	require.Len(t, listOutdated(), 1, "a return to the former host repairs nothing")
+	require.Contains(t, listOutdated()[0].Users, "shop", "the earlier confirmation does not count")
+}
+
+func TestBackupKeepsItsOrderAndUnreadableDatabaseCanBeConfirmed(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE DATABASE shop TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C.UTF-8'")
+	p.SQL("CREATE DATABASE locked")
+	storeIndexOrder(p, "former")
+	holder, err := p.Sessions.ConnectToDatabase(p.Ctx(), "locked")
+	require.NoError(t, err)
+	defer holder.Close(p.Ctx())
+	_, err = holder.Exec(p.Ctx(), "BEGIN; LOCK pg_foreign_server")
+	require.NoError(t, err)
+	s := fsm.NewState() // A cluster that was created from a backup has no record.
+	s.Cluster.ActiveProtocol = fsm.HostNeedsProtocol
+	k := New(Config{
+		Instance: p.Instance, State: func() *fsm.State { return s },
+		Submit: func(_ context.Context, c fsm.Command) (fsm.Result, error) {
+			s.Groups[0] = fsm.Group{Host: c.(fsm.HostNeedsObserved).Host}
+			return fsm.Result{OK: true}, nil
+		},
+	}).Host
+	seen := hostObservation{postmaster: 1, openIn: pgtest.Epoch(1)}
+	require.NoError(t, k.update(p.Ctx(), seen, time.Now()))
+	listOutdated := func() []fsm.HostNeed {
+		require.ErrorContains(t, k.update(p.Ctx(), seen, time.Now()), "database locked")
+		outdated, _ := s.Groups[0].Host.ListOutdatedIndexes()
+		return outdated
+	}
+	require.Len(t, listOutdated(), 1)
+	confirmation := " SET " + fsm.SortOrderParameter + " = '" + listOutdated()[0].Version + "'"
+	for _, database := range []string{"shop", "postgres", "template1"} {
+		p.SQL("ALTER DATABASE " + database + confirmation)
+	}
+	require.Equal(t, "locked", listOutdated()[0].Users)
+	p.SQL("ALTER DATABASE locked" + confirmation)
 	require.Empty(t, listOutdated())
 }
 
@@ -171,8 +225,9 @@ func TestFailedReadKeepsOrdersAndForeignServers(t *testing.T) {
 	_, err = holder.Exec(p.Ctx(), "BEGIN; LOCK pg_foreign_server")
 	require.NoError(t, err)
 	recorded := []fsm.HostNeed{
-		{Kind: fsm.NeedIndexOrder, Name: fsm.SortOrderParameter, Version: "former", Users: "shop"},
+		{Kind: fsm.NeedIndexOrder, Name: "C.UTF-8", Version: "former", Users: "shop"},
 		{Kind: fsm.NeedForeignServer, Name: "postgres_fdw", Users: "shop"},
+		{Kind: fsm.NeedSortOrder, Name: "C.UTF-8", Version: "former", Users: "shop"},
 	}
 	s := fsm.NewState()
 	s.Cluster.ActiveProtocol = fsm.HostNeedsProtocol
@@ -187,7 +242,10 @@ func TestFailedReadKeepsOrdersAndForeignServers(t *testing.T) {
 	seen := hostObservation{postmaster: 1, openIn: pgtest.Epoch(1)}
 	require.NoError(t, k.update(p.Ctx(), seen, time.Now()))
 	require.ErrorContains(t, k.update(p.Ctx(), seen, time.Now()), "database shop")
-	require.Subset(t, s.Groups[0].Host.Needs, recorded)
+	require.Contains(t, s.Groups[0].Host.Needs, recorded[1])
+	outdated, _ := s.Groups[0].Host.ListOutdatedIndexes()
+	require.Len(t, outdated, 1)
+	require.Contains(t, outdated[0].Users, "shop")
 
 	_, err = holder.Exec(p.Ctx(), "COMMIT")
 	require.NoError(t, err)
