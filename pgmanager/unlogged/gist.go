@@ -2,17 +2,11 @@ package unlogged
 
 import (
 	"bytes"
-	"context"
 	"encoding/binary"
 	"errors"
 	"os"
 	"path/filepath"
 	"slices"
-
-	"github.com/jackc/pgx/v5"
-	"golang.org/x/sync/errgroup"
-
-	"matriarch/pgmanager/internal/errutil"
 )
 
 // An unlogged GiST index orders its page splits by a counter of fake LSNs, and every start as a standby resets that
@@ -46,58 +40,9 @@ func (r *Relations) splitGiSTIndexes(d databaseDir, forks []string) (indexes, ot
 	return indexes, others, nil
 }
 
-const gistIndexesSQL = `SELECT i.oid::regclass::text FROM pg_class i JOIN pg_am a ON a.oid = i.relam
-	WHERE i.relpersistence = 'u' AND i.relkind = 'i' AND a.amhandler = 'gisthandler'::regproc ORDER BY i.oid`
-
-// maxRebuilds is the number of databases whose indexes are rebuilt at the same time.
-const maxRebuilds = 4
-
-// RebuildGiSTIndexes rebuilds the unlogged GiST indexes that a restart of this primary has left without pages. It
-// connects only to the databases that have such an index. A failure or a lock does not stop the work on other indexes.
-func (r *Relations) RebuildGiSTIndexes(ctx context.Context) error {
-	oids, err := r.findDatabasesWithEmptyIndexes()
-	if err != nil || len(oids) == 0 {
-		return err
-	}
-	databases, err := r.resolveDatabases(ctx, oids)
-	errs := make([]error, len(databases))
-	var rebuilds errgroup.Group
-	rebuilds.SetLimit(maxRebuilds)
-	for i, database := range databases {
-		rebuilds.Go(func() error {
-			errs[i] = r.sessions.InDatabase(ctx, "rebuild an unlogged GiST index in database "+database, database,
-				func(c *pgx.Conn) error { return r.rebuildEmptyIndexes(ctx, c, database) }, configureForRebuild)
-			return nil
-		})
-	}
-	_ = rebuilds.Wait()
-	return errors.Join(err, errors.Join(errs...))
-}
-
-// rebuildEmptyIndexes asks for the size of each index separately, because that needs a lock too.
-func (r *Relations) rebuildEmptyIndexes(ctx context.Context, c *pgx.Conn, database string) error {
-	rows, _ := c.Query(ctx, gistIndexesSQL)
-	indexes, listErr := pgx.CollectRows(rows, pgx.RowTo[string])
-	errs := []error{listErr}
-	for _, index := range indexes {
-		var isEmpty bool
-		err := c.QueryRow(ctx, "SELECT pg_relation_size($1::text::regclass) = 0", index).Scan(&isEmpty)
-		if isEmpty {
-			r.host.Log.Info("rebuilding an unlogged GiST index", "database", database, "index", index)
-			_, err = c.Exec(ctx, "REINDEX INDEX "+index)
-		}
-		errs = append(errs, errutil.Wrap(err, "index %s", index))
-	}
-	return errors.Join(errs...)
-}
-
-func configureForRebuild(cfg *pgx.ConnConfig) {
-	cfg.RuntimeParams["lock_timeout"] = "3s"
-	cfg.RuntimeParams["citus.override_table_visibility"] = "off" // The shards have indexes too.
-}
-
-// findDatabasesWithEmptyIndexes returns the OIDs of the databases that have an unlogged GiST index without pages.
-func (r *Relations) findDatabasesWithEmptyIndexes() (oids []string, _ error) {
+// findDatabasesWithEmptyIndexes returns the OIDs of the databases that have an unlogged GiST index without pages, and
+// the file numbers of those indexes. It needs no session.
+func (r *Relations) findDatabasesWithEmptyIndexes() (oids, files []string, _ error) {
 	empty := map[databaseDir][]string{}
 	err := r.walkDatabases(func(d databaseDir) error {
 		forks, err := d.listUnloggedForks()
@@ -112,7 +57,8 @@ func (r *Relations) findDatabasesWithEmptyIndexes() (oids []string, _ error) {
 		err = errors.Join(err, splitErr)
 		if len(indexes) > 0 {
 			oids = append(oids, filepath.Base(string(d)))
+			files = append(files, indexes...)
 		}
 	}
-	return oids, err
+	return oids, files, err
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"sync"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
@@ -21,11 +22,13 @@ type Relations struct {
 
 	mu      sync.Mutex    // serializes the work on the preserved files
 	listing chan struct{} // holds one token while a listing runs
+
+	rebuildTurn time.Duration // see firstTurn
 }
 
 // New returns the Relations of a server. A server must have only one.
 func New(h *host.Host, sessions *host.Sessions, wal *pgwal.Dir) *Relations {
-	return &Relations{host: h, sessions: sessions, wal: wal, listing: make(chan struct{}, 1)}
+	return &Relations{host: h, sessions: sessions, wal: wal, listing: make(chan struct{}, 1), rebuildTurn: firstTurn}
 }
 
 // Reinstate puts the saved contents of unlogged relations back, just before a former primary that was restarted as a

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -186,14 +187,14 @@ func TestGiSTIndexIsRebuiltAndItsTableSurvives(t *testing.T) {
 		inMaps(`DO $$ BEGIN ASSERT pg_relation_size('public.places_p_idx') = 0, 'the index has got pages'; END $$`)
 	}
 
-	p.Must(p.Unlogged.RebuildGiSTIndexes(p.Ctx()))
+	p.Must(p.Unlogged.RebuildGiSTIndexes(p.Ctx(), func(error) {}))
 	inMaps(`DO $$ BEGIN ASSERT EXISTS (TABLE public.visits), 'rows are lost'; END $$`)
 	inMaps(fmt.Sprintf(scan, 20000))
 	inMaps(strings.Replace(fill, "SELECT n,", "SELECT -n,", 1))
 	inMaps(fmt.Sprintf(scan, 40000))
 
 	p.Stop(syscall.SIGINT)
-	require.NoError(t, p.Unlogged.RebuildGiSTIndexes(p.Ctx()), "nothing is left to do, so no session is needed")
+	require.NoError(t, p.Unlogged.RebuildGiSTIndexes(p.Ctx(), nil), "nothing is left to do, so no session is needed")
 }
 
 func TestBlockedRebuildDelaysNoOtherIndex(t *testing.T) {
@@ -214,7 +215,7 @@ func TestBlockedRebuildDelaysNoOtherIndex(t *testing.T) {
 	restart(p, syscall.SIGINT)
 	promoteWithUnlogged(p)
 	holder := connect("a", "BEGIN; DROP INDEX public.first_p_idx")
-	err := p.Unlogged.RebuildGiSTIndexes(p.Ctx())
+	err := p.Unlogged.RebuildGiSTIndexes(p.Ctx(), func(error) {})
 	require.ErrorContains(t, err, "index public.first_p_idx")
 	require.ErrorContains(t, err, "lock timeout")
 	connect("a", "INSERT INTO public.second VALUES ('(1,1)')")
@@ -222,6 +223,29 @@ func TestBlockedRebuildDelaysNoOtherIndex(t *testing.T) {
 
 	_, err = holder.Exec(p.Ctx(), "ROLLBACK")
 	require.NoError(t, err)
-	p.Must(p.Unlogged.RebuildGiSTIndexes(p.Ctx()))
+	p.Must(p.Unlogged.RebuildGiSTIndexes(p.Ctx(), func(error) {}))
 	connect("a", "INSERT INTO public.first VALUES ('(1,1)')")
+}
+
+func TestEndlessRebuildsAreReportedAndDelayNoOtherIndex(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL(`CREATE TABLE public.delay AS SELECT 0 seconds;
+		CREATE FUNCTION public.slow(p point) RETURNS point IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+			LOOP BEGIN PERFORM pg_sleep(seconds) FROM public.delay; RETURN p;
+			EXCEPTION WHEN query_canceled THEN END; END LOOP; END $$;
+		CREATE UNLOGGED TABLE public.first AS SELECT point(1, 1) p;` +
+		strings.Repeat("CREATE INDEX ON public.first USING gist (public.slow(p));", 4) +
+		`CREATE UNLOGGED TABLE public.second (p point); CREATE INDEX ON public.second USING gist (p);
+		UPDATE public.delay SET seconds = 3600`)
+	restart(p, syscall.SIGINT)
+	promoteWithUnlogged(p)
+	p.Unlogged.SetRebuildTurn(2 * time.Second)
+	var reported atomic.Value
+	err := p.Unlogged.RebuildGiSTIndexes(p.Ctx(), func(err error) { reported.Store(err.Error()) })
+	require.ErrorContains(t, err, "interrupted in favor of other indexes")
+	require.Contains(t, reported.Load(), "index public.first_slow_idx")
+	p.SQL("INSERT INTO public.second VALUES ('(1,1)')")
+
+	p.SQL("UPDATE public.delay SET seconds = 3") // That is longer than the first turn.
+	p.Must(p.Unlogged.RebuildGiSTIndexes(p.Ctx(), func(error) {}))
 }

@@ -18,7 +18,7 @@ const reindexRetryDelay = 10 * time.Second
 // only the clients of those tables wait for it.
 type IndexRebuilder struct {
 	jobs    *jobwatch.Tracker
-	rebuild func(context.Context) error
+	rebuild func(ctx context.Context, reportDelay func(error)) error
 	epochs  chan fsm.Epoch // the epochs in which the server is an open primary; zero while it is none
 }
 
@@ -44,7 +44,7 @@ func (b *IndexRebuilder) Run(ctx context.Context) error {
 		case epoch := <-b.epochs:
 			var err error
 			if !epoch.IsZero() && epoch != completed {
-				err = b.rebuild(ctx)
+				err = b.rebuild(ctx, func(delay error) { b.jobs.Record(fsm.JobReindex, delay) })
 			}
 			b.jobs.Record(fsm.JobReindex, err)
 			if err != nil {

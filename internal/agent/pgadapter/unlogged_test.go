@@ -19,7 +19,7 @@ func TestIndexesAreRebuiltOnceInAnEpoch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		calls, failure := 0, errors.New("deadlock")
 		b := &IndexRebuilder{jobs: new(jobwatch.Tracker), epochs: make(chan fsm.Epoch, 1)}
-		b.rebuild = func(context.Context) error {
+		b.rebuild = func(context.Context, func(error)) error {
 			calls++
 			return failure
 		}
