@@ -65,6 +65,7 @@ type node struct {
 	status  proxy.PortStatus // of the last probe
 	failure problem          // of the last probe
 	// These are the last values that the node has reported.
+	identity         string // equal for all addresses of a node; empty if it is unknown
 	clusterID        string
 	epoch            fsm.Epoch
 	toleratedSilence time.Duration

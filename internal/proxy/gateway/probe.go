@@ -71,6 +71,7 @@ func (r *router) watchStatus(ctx context.Context, n *node, tcp *net.TCPConn) (fa
 	defer n.watch.CompareAndSwap(tcp, nil)
 	var stream io.ReadWriter = tcp
 	var err error
+	var identity string
 	failure = hasNoStatus
 	isRevoked := func() bool { return false }
 	if r.trust != nil {
@@ -79,7 +80,9 @@ func (r *router) watchStatus(ctx context.Context, n *node, tcp *net.TCPConn) (fa
 		conn, err = proxy.ConnectAsGateway(ctx, tcp, r.trust.buildConfig(n.host))
 		if err == nil {
 			stream = conn
-			isRevoked = r.trust.watchRevocation(n.host, conn.ConnectionState().PeerCertificates)
+			presented := conn.ConnectionState().PeerCertificates
+			identity = r.trust.identify(presented[0])
+			isRevoked = r.trust.watchRevocation(n.host, presented)
 		}
 	}
 	if err == nil {
@@ -97,6 +100,7 @@ func (r *router) watchStatus(ctx context.Context, n *node, tcp *net.TCPConn) (fa
 				}
 				if n.watch.Load() == tcp { // A replaced watch may deliver old statuses.
 					n.recordAnswer(status, "")
+					n.identity = identity
 					n.revocations = cmp.Or(lists, n.revocations)
 				}
 			})

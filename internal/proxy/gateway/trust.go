@@ -27,7 +27,7 @@ const (
 // trust says which nodes a verifying gateway believes. Each port has its own.
 type trust struct {
 	given      []string // see Config.CAs
-	hasOneName bool     // Config.Hosts has one name, so each of its addresses is a node.
+	hasOneName bool     // Config.Hosts has one name, so only their certificates distinguish the nodes.
 	// agreed has the CAs as the last vote of several nodes has left them. The router's lock guards it.
 	agreed []string
 	// current begins as given. It then follows what the verified nodes report, so that it outlasts a rotation.
@@ -120,7 +120,8 @@ func (t *trust) follow(nodes []*node) {
 	if len(keys) == 0 {
 		return
 	}
-	if len(voters) >= minWitnesses || t.hasOneName && len(nodes) == 1 {
+	isOther := func(n *node) bool { return !t.isSameNode(n, voters[0]) }
+	if len(voters) >= minWitnesses || t.hasOneName && !slices.ContainsFunc(nodes, isOther) {
 		t.agreed = keys
 	} else {
 		keys = append(keys, t.agreed...)
@@ -131,12 +132,25 @@ func (t *trust) follow(nodes []*node) {
 // selectVoters returns the nodes that can vote. A node with several names or addresses appears once.
 func (t *trust) selectVoters(nodes []*node, canVote func(*node) bool) (voters []*node) {
 	for _, n := range nodes {
-		isSame := func(v *node) bool { return v.address == n.address || v.host == n.host && !t.hasOneName }
+		isSame := func(v *node) bool { return t.isSameNode(v, n) }
 		if canVote(n) && !slices.ContainsFunc(voters, isSame) {
 			voters = append(voters, n)
 		}
 	}
 	return voters
+}
+
+func (t *trust) isSameNode(a, b *node) bool {
+	return a.address == b.address || a.host == b.host && !t.hasOneName || a.identity != "" && a.identity == b.identity
+}
+
+// identify returns the value of node.identity for a verified certificate. An operator's certificate has no node ID, and
+// several nodes may share it, so it counts only if the nodes have no names of their own.
+func (t *trust) identify(c *x509.Certificate) string {
+	if id := pki.NodeIDOf(c); id != "" || !t.hasOneName {
+		return id
+	}
+	return pki.FingerprintDER(c.Raw)
 }
 
 // parseLists returns the revocation lists of a status, or nil if it has none that are usable.

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/proxy"
@@ -70,6 +71,7 @@ func TestRevokedNodeIsNoLongerUsed(t *testing.T) {
 		}, time.Minute, 10*time.Millisecond)
 	}
 	await("")
+	r.update(ctx, func() { assert.Equal(t, "removed", r.nodes[0].identity) })
 
 	lists, err := ca.RevokePostgres([]string{"removed"}, time.Now())
 	require.NoError(t, err)
@@ -91,11 +93,13 @@ func TestSessionsOfARevokedNodeEndAfterAGrace(t *testing.T) {
 	require.Empty(t, n.findLoss(), "the host has joined again")
 }
 
-// listAnswering returns an answering node for each word such as "name/address".
+// listAnswering returns an answering node for each word such as "name/address" or "name/address=identity".
 func listAnswering(t *testing.T, words string, status proxy.PortStatus) (nodes []*node) {
 	for word := range strings.FieldsSeq(words) {
-		host, address, _ := strings.Cut(word, "/")
+		location, identity, _ := strings.Cut(word, "=")
+		host, address, _ := strings.Cut(location, "/")
 		n := newNode(t.Context(), host, address)
+		n.identity = identity
 		n.isListed = true
 		n.revocations = parseLists(status.CRLs)
 		n.recordAnswer(status, "")
@@ -122,7 +126,10 @@ func TestOneNodeCannotMakeTheGatewayRefuseAnother(t *testing.T) {
 		{senders: "a/1 b/1"},
 		{senders: "a/1 b/2", isRefused: true},
 		{senders: "a/1", hasOneName: true},
-		{senders: "a/1 a/2", hasOneName: true, isRefused: true},
+		{senders: "a/1=x a/2=y", hasOneName: true, isRefused: true},
+		{senders: "a/1=x a/2=x", hasOneName: true},
+		{senders: "a/1=x a/2=y"},
+		{senders: "a/1=x b/2=x"},
 	} {
 		for cause, status := range map[error]proxy.PortStatus{
 			tlspolicy.ErrRevoked: {CRLs: string(lists)}, errUnknownCA: {CAKeys: []string{"own"}},
@@ -142,6 +149,6 @@ func TestOneNodeCannotMakeTheGatewayRefuseAnother(t *testing.T) {
 func TestOnlyNodeReplacesTheCA(t *testing.T) {
 	trusted := newTrust([]string{"old"}, slog.New(slog.DiscardHandler))
 	trusted.hasOneName = true
-	trusted.follow(listAnswering(t, "a/1", proxy.PortStatus{CAKeys: []string{"new"}}))
+	trusted.follow(listAnswering(t, "a/1=x a/2=x", proxy.PortStatus{CAKeys: []string{"new"}}))
 	require.Equal(t, []string{"new"}, *trusted.current.Load())
 }
