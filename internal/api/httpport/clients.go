@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/tlspolicy"
 	"matriarch/transport/pki"
@@ -35,6 +36,7 @@ func (p *Port) checkClientCertificate(chain []*x509.Certificate) error {
 // the error is logged, and the previous lists stay in use while they are valid. A CA without a list admits no one.
 type revocationFile struct {
 	caFile, listFile string
+	dir              statedir.Dir
 	log              *slog.Logger
 
 	mu       sync.Mutex
@@ -43,7 +45,8 @@ type revocationFile struct {
 	inUse    *tlspolicy.Revocations
 }
 
-// refusedListRetryInterval is the time after which an unchanged file that was refused is read again.
+// refusedListRetryInterval is the time after which an unchanged file that was refused is read again. The port also
+// looks for a new file that often, so that it knows the newest lists without a request.
 const refusedListRetryInterval = 10 * time.Second
 
 func (f *revocationFile) check(chain []*x509.Certificate) error {
@@ -70,9 +73,9 @@ func (f *revocationFile) refresh(now time.Time) *tlspolicy.Revocations {
 		return f.inUse
 	}
 	f.modTimes = modTimes
-	r, err := loadRevocations(f.caFile, f.listFile, now)
-	if r != nil && f.inUse != nil {
-		if ageErr := r.CheckNotOlder(f.inUse, now); ageErr != nil {
+	r, lists, err := loadRevocations(f.caFile, f.listFile, now)
+	if r != nil {
+		if ageErr := f.checkNotOlder(r, now); ageErr != nil {
 			r, err = nil, ageErr
 		}
 	}
@@ -82,23 +85,47 @@ func (f *revocationFile) refresh(now time.Time) *tlspolicy.Revocations {
 		}
 		f.retryAt = now.Add(refusedListRetryInterval)
 		if r != nil && (f.inUse == nil || f.inUse.CheckComplete(now) != nil) {
-			f.inUse = r
+			f.use(r, lists)
 		}
 		return f.inUse
 	}
-	f.inUse = r
+	f.use(r, lists)
 	f.retryAt = time.Time{}
 	return r
 }
 
+// checkNotOlder compares r with the lists in use, or after a start with those that the former agent has used.
+func (f *revocationFile) checkNotOlder(r *tlspolicy.Revocations, now time.Time) error {
+	previous := f.inUse
+	if previous == nil {
+		saved, err := f.dir.HTTPRevocationLists()
+		if err != nil {
+			return err
+		}
+		previous, err = tlspolicy.ParseRevocations(nil, saved)
+		if err != nil {
+			return err
+		}
+	}
+	return r.CheckNotOlder(previous, now)
+}
+
+// use applies the lists even if it cannot save them, because a full disk must not delay a revocation.
+func (f *revocationFile) use(r *tlspolicy.Revocations, lists []byte) {
+	f.inUse = r
+	if err := f.dir.SaveHTTPRevocationLists(lists); err != nil {
+		f.log.Warn("the HTTP port could accept an older revocation list after a restart", "error", err)
+	}
+}
+
 // loadRevocations returns both the lists and an error if the files are readable, but a list is missing or unusable.
-func loadRevocations(caFile, listFile string, now time.Time) (r *tlspolicy.Revocations, err error) {
+func loadRevocations(caFile, listFile string, now time.Time) (r *tlspolicy.Revocations, lists []byte, err error) {
 	cas, caErr := osuser.ReadConfigured(caFile, maxSecretBytes)
 	file, fileErr := osuser.ReadConfigured(listFile, maxSecretBytes)
 	lists, listErr := pki.ExtractRevocationLists(file)
 	r, err = tlspolicy.ParseRevocations(pki.ExternalCAs(pki.ExtractCertificates(cas)), lists)
 	if err := cmp.Or(caErr, fileErr, listErr, err); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return r, r.CheckComplete(now)
+	return r, lists, r.CheckComplete(now)
 }

@@ -26,6 +26,7 @@ import (
 	"matriarch/internal/takeover"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -66,7 +67,7 @@ func New(
 	if caFile := e.Config.API.ClientCAFile; caFile != "" {
 		access.CheckChain = p.checkClientCertificate
 		if listFile := e.Config.Certificates.CRLFile; listFile != "" {
-			p.revocations = &revocationFile{caFile: caFile, listFile: listFile, log: e.Log}
+			p.revocations = &revocationFile{caFile: caFile, listFile: listFile, dir: e.Dir, log: e.Log}
 		}
 	}
 	cfg := rest.Config{Source: s, Metrics: m, Log: e.Log, Access: access, InterimRole: interimRole}
@@ -101,6 +102,12 @@ func (p *Port) Start(ctx context.Context, g *errgroup.Group) {
 		p.serveIfReady()
 		return nil
 	})
+	if p.revocations != nil {
+		g.Go(func() error {
+			_ = poll.Every(ctx, refusedListRetryInterval, func() { p.revocations.refresh(time.Now()) })
+			return nil
+		})
+	}
 	if p.page != nil {
 		g.Go(func() error { return p.page.Run(ctx) })
 	}
@@ -202,7 +209,7 @@ func CheckFiles(a config.API, crlFile string) (errs []error) {
 	if a.ClientCAFile != "" {
 		_, err := loadClientCAs(a.ClientCAFile)
 		if err == nil && crlFile != "" {
-			if _, err := loadRevocations(a.ClientCAFile, crlFile, time.Now()); err != nil {
+			if _, _, err := loadRevocations(a.ClientCAFile, crlFile, time.Now()); err != nil {
 				errs = append(errs, fmt.Errorf("certificates.crl_file for api.client_ca_file: %w", err))
 			}
 		}

@@ -73,6 +73,11 @@ func (d Dir) SaveMaterial(m Material) error {
 	if err := errors.Join(ensurePrivateDir(d.tlsDir()), remove(d.removedFile())); err != nil {
 		return fmt.Errorf("could not save certificates: %w", err)
 	}
+	if len(m.CAKey) > 0 { // The node may have belonged to another cluster.
+		if err := remove(d.serverCAsFile(), d.serverListsFile()); err != nil {
+			return fmt.Errorf("could not save certificates: %w", err)
+		}
+	}
 	return wrap("could not save certificates", writePEMFiles([]pemFile{
 		{d.CAFile(), m.CA}, {d.CAKeyFile(), m.CAKey}, {d.KeyFile(), m.Key}, {d.CertFile(), m.Cert},
 	}))

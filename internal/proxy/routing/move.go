@@ -163,16 +163,15 @@ func (r *certificateReader) read(s *fsm.State) (files proxy.CertificateFiles, er
 		reason = r.findPassThroughReason(s)
 		cert, certErr := r.pg.Host.ReadConfFile(paths.Server.Cert)
 		key, keyErr := r.pg.Host.ReadConfFile(paths.Server.Key)
-		cas, caErr := r.pg.Host.ReadConfFile(paths.CAFile)
-		lists, listErr := r.pg.Host.ReadConfFile(paths.CRLFile)
-		files = proxy.CertificateFiles{Cert: string(cert), Key: string(key), CAs: string(cas)}
+		trust, trustErr := r.env.Dir.ServerTrust()
+		files = proxy.CertificateFiles{Cert: string(cert), Key: string(key), CAs: string(trust.CAs)}
 		if paths.OutgoingCRLFile != "" {
-			files.CRLs = string(lists)
+			files.CRLs = string(trust.Lists)
 		} else {
-			files.GatewayCRLs = string(lists)
+			files.GatewayCRLs = string(trust.Lists)
 		}
 		files.IsOnlyForGateways = reason != ""
-		if err = errors.Join(certErr, keyErr, caErr, listErr); err != nil {
+		if err = errors.Join(certErr, keyErr, trustErr); err != nil {
 			reason = err.Error()
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"slices"
 	"sync"
@@ -304,7 +305,7 @@ func isCurrent(certPEM, keyPEM []byte, ca *pki.CA, hosts []string, now time.Time
 
 // ensurePostgresCertificates installs PostgreSQL's certificates and reports whether any file has changed.
 func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force bool) (bool, error) {
-	f, err := k.cfg.Postgres.ReadTLS()
+	f, err := k.readInstalled()
 	if err != nil {
 		return false, err
 	}
@@ -358,7 +359,25 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 	if err != nil {
 		return false, err
 	}
+	// This comes first, because InstallTLS makes the proxy read it.
+	if err := k.cfg.Dir.SaveServerTrust(statedir.ServerTrust{CAs: f.CA, Lists: f.CRL}); err != nil {
+		return false, err
+	}
 	return k.cfg.Postgres.InstallTLS(f)
+}
+
+// readInstalled returns PostgreSQL's files, with the CAs and revocation lists as the agent has installed them.
+func (k *Keeper) readInstalled() (pghost.TLSFiles, error) {
+	f, err := k.cfg.Postgres.ReadTLS()
+	if err != nil {
+		return f, err
+	}
+	saved, err := k.cfg.Dir.ServerTrust()
+	if errors.Is(err, fs.ErrNotExist) { // The node is new, or has run 0.3.0.
+		return f, nil
+	}
+	f.CA, f.CRL = saved.CAs, saved.Lists
+	return f, err
 }
 
 // setRevocationLists stores the cluster's revocation lists in f, followed by the operator's.

@@ -602,3 +602,23 @@ func TestUnverifiableCertificateIsKeptWhileLinksUsePasswords(t *testing.T) {
 			time.Now()) == nil, "step %d", i)
 	}
 }
+
+func TestPostgresAccountCannotChangeTheTrustedCAs(t *testing.T) {
+	dir := t.TempDir()
+	own := OperatorFiles{CAFile: filepath.Join(dir, "ca.crt"), CRLFile: filepath.Join(dir, "ca.crl")}
+	ca, planted := newOperatorCA(t, "operator"), newOperatorCA(t, "planted")
+	require.NoError(t, os.WriteFile(own.CAFile, ca.pem(), 0o600))
+	require.NoError(t, os.WriteFile(own.CRLFile, ca.signList(7), 0o600))
+	b := newFixture(t, time.Hour, own)
+	b.mustEnsure()
+	want := statedir.ServerTrust{CAs: b.server.files.CA, Lists: b.server.files.CRL}
+
+	b.server.files.CA = planted.pem()
+	b.server.files.CRL = append([]byte(listSeparator), planted.signList(1)...)
+	require.NoError(t, errors.Join(os.Remove(own.CAFile), os.Remove(own.CRLFile))) // The previous files stay in use.
+	b.mustEnsure()
+	got, err := b.cfg.Dir.ServerTrust()
+	require.NoError(t, err)
+	require.Equal(t, want, got)
+	require.Equal(t, want, statedir.ServerTrust{CAs: b.server.files.CA, Lists: b.server.files.CRL})
+}

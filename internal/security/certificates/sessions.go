@@ -28,7 +28,7 @@ func (k *Keeper) findRevokedClients(ctx context.Context, now time.Time) (pids []
 	if k.cfg.OperatorFiles.CRLFile == "" {
 		return nil, nil
 	}
-	f, err := k.cfg.Postgres.ReadTLS()
+	f, err := k.readInstalled()
 	if err != nil {
 		return nil, err
 	}
