@@ -9,9 +9,11 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/proxy/login"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/util/tlspolicy"
 	"matriarch/transport/pki"
 )
@@ -105,6 +107,27 @@ func (c *Certificates) buildConfigForServer(address string, clientVersion uint16
 		config.MaxVersion = clientVersion
 	}
 	return tlspolicy.RestrictClient(config, c.revocations)
+}
+
+// revocationInterval is the time between two checks of an open connection to a server.
+const revocationInterval = 5 * time.Second
+
+// closeWhenRevoked closes a connection once the server's certificate is revoked, because its peer may have stolen the
+// key. It returns when the connection is closed. An expired list ends no connection.
+func closeWhenRevoked(ctx context.Context, source MoveSource, server *net.TCPConn, chain []*x509.Certificate) {
+	var checked *Certificates
+	for poll.Tick(ctx, revocationInterval) {
+		if _, err := HasPeerClosed(server); err != nil {
+			return
+		}
+		current := source.Certificates(ctx)
+		if current != checked && current != nil && current.revocations != nil &&
+			errors.Is(current.revocations.CheckChain(chain, time.Now()), tlspolicy.ErrRevoked) {
+			_ = server.Close()
+			return
+		}
+		checked = current
+	}
 }
 
 // verifierCache holds the verifiers of successful logins, so that these roles can log in while an agent restarts.

@@ -5,8 +5,10 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/stretchr/testify/require"
 )
 
 func TestProxyEnforcesTLSPolicyOfPostgreSQL(t *testing.T) {
@@ -44,4 +46,13 @@ func TestProxyEnforcesTLSPolicyOfPostgreSQL(t *testing.T) {
 			t.Errorf("%+v: got %s", c, got)
 		}
 	}
+}
+
+func TestSessionEndsWhenItsServerIsRevoked(t *testing.T) {
+	l := startMoveLab(t, "")
+	l.revoke("other")
+	conn := l.connect("")
+	require.Equal(t, "1", l.query(conn, "SELECT 1 FROM pg_sleep(6)"), "the revocation of another server ends nothing")
+	l.revoke("a")
+	require.Eventually(t, func() bool { return conn.Ping(t.Context()) != nil }, time.Minute, 100*time.Millisecond)
 }

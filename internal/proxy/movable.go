@@ -240,6 +240,9 @@ func (c *movableConn) startLogin(ctx context.Context, address string) (*login.Se
 	server, err := login.Start(newRawConn(tcp), config, c.packet.raw)
 	if err != nil {
 		_ = tcp.Close()
+	} else if config != nil && config.VerifyConnection != nil { // The node has revocation lists for the servers.
+		chain := slices.Concat(server.Conn.(*tls.Conn).ConnectionState().VerifiedChains...)
+		go closeWhenRevoked(context.WithoutCancel(ctx), c.l.moveSource, tcp, chain)
 	}
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" &&
 		c.tlsVersion == tls.VersionTLS12 {

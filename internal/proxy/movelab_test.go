@@ -35,6 +35,7 @@ type moveLab struct {
 	proxyLog      *os.File
 	certificates  atomic.Pointer[Certificates]
 	caPEM         []byte
+	revoke        func(nodeID string) // installs a revocation list; the server's ID is "a"
 	isStopping    atomic.Bool
 	agentFault    atomic.Pointer[session.Answer] // replaces every answer of the agent
 	questions     atomic.Int32
@@ -65,9 +66,19 @@ func startLabOfKind(t *testing.T, kind Kind, setup string, standbyIPs ...string)
 	l.must(err)
 	cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: "a", Hosts: append(standbyIPs, s.IP)}, time.Now())
 	l.must(err)
-	certificates, err := CertificateFiles{Cert: string(cert), Key: string(key), CAs: string(ca.CertPEM())}.Parse()
-	l.must(err)
-	l.certificates.Store(certificates)
+	files := CertificateFiles{Cert: string(cert), Key: string(key), CAs: string(ca.CertPEM())}
+	install := func() {
+		certificates, err := files.Parse()
+		l.must(err)
+		l.certificates.Store(certificates)
+	}
+	install()
+	l.revoke = func(nodeID string) {
+		list, err := ca.RevokePostgres([]string{nodeID}, time.Now())
+		l.must(err)
+		files.CRLs = string(list)
+		install()
+	}
 	l.caPEM = ca.CertPEM()
 	for name, content := range map[string][]byte{
 		"server.crt": cert, "server.key": key, "ca.crt": ca.CertPEM(), "pg_hba.conf": []byte(labAccessRules),
