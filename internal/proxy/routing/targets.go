@@ -105,8 +105,11 @@ func (ts *targets) Stopping(ctx context.Context, t proxy.Target) bool {
 		return false
 	}
 	group := ts.state().Nodes[t.Node].Group
-	op, isUpgradePausing := ts.state().Groups[group].Op, ts.state().Cluster.Upgrade.Phase == fsm.UpgradePausing
-	if op.BlocksClients() && !ts.isInLongCheck(op) || isUpgradePausing {
+	op := ts.state().Groups[group].Op
+	if u := ts.state().Cluster.Upgrade; u.Phase == fsm.UpgradePausing { // That phase begins with a checkpoint.
+		op = &fsm.Operation{ID: u.OperationID(), Kind: fsm.Restart, Phase: fsm.Check}
+	}
+	if op.BlocksClients() && !ts.isInLongCheck(op) {
 		ts.catchUp(ctx)
 	}
 	s := ts.state()

@@ -1,7 +1,9 @@
 package routing
 
 import (
+	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -60,4 +62,20 @@ func TestTargetsDuringUpgrade(t *testing.T) {
 			require.Equal(t, tc.readerPromotedBy, readers[1].PromotedBy, name)
 		}
 	}
+}
+
+func TestLoginsNeedNoReadDuringLongCheckpointOfUpgrade(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		state, reads := newCitusState(), 0
+		state.Cluster.Upgrade = fsm.MajorUpgrade{ID: "u", Phase: fsm.UpgradePausing}
+		ts := newTargets(func() *fsm.State { return state }, func(context.Context) (*fsm.State, error) {
+			reads++
+			return state, nil
+		}, nil, config.ProxyStandby{})
+		for range 3 {
+			require.False(t, ts.Stopping(t.Context(), proxy.Target{Node: "c1", Epoch: currentEpoch}))
+			time.Sleep(time.Minute)
+		}
+		require.Equal(t, 1, reads)
+	})
 }
