@@ -212,6 +212,7 @@ func everyCommand() []Command {
 			},
 			PrimaryFaults: Conditions{HostNeedMissing.With("app", NeedLibrary, "vector")},
 		}},
+		UpgradeClaim{Node: "b"},
 	}
 }
 

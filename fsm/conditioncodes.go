@@ -523,6 +523,10 @@ var (
 	})
 )
 
+// UpgradeStalled is reported by a running standby that makes no progress towards following the upgraded primary.
+var UpgradeStalled = coded.Declare0(conditionCode("upgrade_stalled", "action-fails"),
+	"the standby neither replays nor receives WAL after the major upgrade")
+
 // StandbysAbsent is reported by a primary that must not commit alone, and whose synchronous standbys are all missing or
 // stand still.
 var StandbysAbsent = coded.Declare0(conditionCode("standbys_absent", "commits-wait"),

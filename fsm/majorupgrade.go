@@ -10,7 +10,7 @@ import (
 )
 
 func init() {
-	register(refuseBadText, UpgradeBegin{}, UpgradeAdvance{})
+	register(refuseBadText, UpgradeBegin{}, UpgradeAdvance{}, UpgradeClaim{})
 	register(sanitizeText, UpgradeFail{})
 }
 
@@ -90,10 +90,12 @@ type FormerData struct {
 	Shutdown *CleanShutdown `json:"shutdown"`
 	InitDB   []string       `json:"initdb"`   // See NewCluster.InitDB.
 	Timeline Timeline       `json:"timeline"` // Timeline is the highest number that the group had used.
-	// AwaitsClone means that no standby has followed the upgraded primary yet.
-	AwaitsClone bool `json:"awaits_clone,omitempty"`
+	// AwaitsFirstStandby means that no standby has followed the upgraded primary yet.
+	AwaitsFirstStandby bool `json:"awaits_clone,omitempty"`
 	// MayRelink means that a standby first tries to reuse its own files, and is cloned only if that fails.
 	MayRelink bool `json:"may_relink,omitempty" since:"4"`
+	// ClaimedBy is the standby that has given up its old data before any standby followed the upgraded primary.
+	ClaimedBy NodeID `json:"claimed_by,omitempty" since:"4"`
 }
 
 // relinkProtocol is the protocol version from which standbys are relinked after a major upgrade.
@@ -126,12 +128,46 @@ func (u MajorUpgrade) AwaitsStatistics(g GroupID) bool {
 	return u.Phase == UpgradeAnalyzing && takesPart && part.Completed != UpgradeAnalyzing
 }
 
-// recordFirstClone clears FormerData.AwaitsClone if the report shows that the node follows the upgraded primary.
-func recordFirstClone(e transition, n Node, r Report) {
-	if g := e.Groups[n.Group]; g.Former.AwaitsClone && r.IsFollowing() && r.Epoch == g.Epoch && n.ID != g.LastHolder {
-		g.Former.AwaitsClone = false
+// recordFirstStandby clears FormerData.AwaitsFirstStandby if the report shows that the node follows the upgraded
+// primary.
+func recordFirstStandby(e transition, n Node, r Report) {
+	g := e.Groups[n.Group]
+	if g.Former.AwaitsFirstStandby && r.IsFollowing() && r.Epoch == g.Epoch && n.ID != g.LastHolder {
+		g.Former.AwaitsFirstStandby = false
+		g.Former.ClaimedBy = ""
 		e.Groups = cloneWith(e.Groups, g.ID, g)
 	}
+}
+
+// MustKeepFormerData reports whether a standby is its group's way back after a major upgrade, because another member
+// has given up its old data and does not follow the primary yet.
+func (s *State) MustKeepFormerData(g Group, standby NodeID) bool {
+	return g.Former.ClaimedBy != standby && s.IsMember(g.Former.ClaimedBy, g.ID)
+}
+
+// UpgradeClaim is the command that a standby commits before it gives up its data from before a major upgrade. It
+// succeeds for only one member of a group, until a standby follows the upgraded primary.
+type UpgradeClaim struct {
+	Node NodeID `json:"node"`
+}
+
+// Kind implements Command.
+func (UpgradeClaim) Kind() string { return "upgrade_claim" }
+
+func (UpgradeClaim) since() int { return relinkProtocol }
+
+func (c UpgradeClaim) apply(e transition) Result {
+	g := e.Groups[e.Nodes[c.Node].Group]
+	switch {
+	case !e.IsMember(c.Node, g.ID):
+		return refuse("node %s is not a member of a group", e.Name(c.Node))
+	case e.MustKeepFormerData(g, c.Node):
+		return refuse("node %s must keep its old data until %s streams", e.Name(c.Node), e.Name(g.Former.ClaimedBy))
+	case !g.Former.AwaitsFirstStandby:
+		return done
+	}
+	g.Former.ClaimedBy = c.Node
+	return e.store(g)
 }
 
 // RepositoryPrefix returns the beginning of the groups' names in the backup repository after this upgrade. New names
@@ -350,7 +386,8 @@ func makeUpgradeFinal(e transition) Result {
 		for _, grant := range g.Grants {
 			g.Former.Timeline = max(g.Former.Timeline, grant.Timeline)
 		}
-		g.Former.AwaitsClone = e.Cluster.ActiveProtocol >= 2
+		g.Former.AwaitsFirstStandby = e.Cluster.ActiveProtocol >= 2
+		g.Former.ClaimedBy = ""
 		g.Former.MayRelink = e.Cluster.ActiveProtocol >= relinkProtocol
 		g.AwaitsStandby = g.Former.MayRelink && e.WouldAwaitStandby(g, part.Node)
 		g.SystemID = part.Target.SystemID

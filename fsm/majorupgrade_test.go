@@ -154,7 +154,29 @@ func TestOnlyNewStandbyEndsTheWaitForAClone(t *testing.T) {
 	s, _ = applyAll(t, s, Tick{Reports: map[NodeID]Report{
 		"b": {State: StateStreaming, Epoch: ep(1)}, "d": {State: StateStreaming, Epoch: s.Groups[1].Epoch},
 	}})
-	if !s.Groups[0].Former.AwaitsClone || s.Groups[1].Former.AwaitsClone {
+	if !s.Groups[0].Former.AwaitsFirstStandby || s.Groups[1].Former.AwaitsFirstStandby {
 		t.Errorf("got %+v and %+v, want only group 0 to wait", s.Groups[0].Former, s.Groups[1].Former)
+	}
+}
+
+func TestOnlyOneStandbyGivesUpItsOldData(t *testing.T) {
+	s := twoOldGroups()
+	s.Cluster.ActiveProtocol = relinkProtocol
+	s.Nodes["e"] = node("e", 0)
+	s, _ = applyAll(t, s, seq(upgradeFinal, UpgradeClaim{Node: "b"})...)
+	streams := Tick{Reports: map[NodeID]Report{"b": {State: StateStreaming, Epoch: s.Groups[0].Epoch}}}
+	for name, tc := range map[string]struct {
+		commands []Command
+		want     bool
+	}{
+		"the same standby":  {[]Command{UpgradeClaim{Node: "b"}}, true},
+		"another standby":   {[]Command{UpgradeClaim{Node: "e"}}, false},
+		"another group":     {[]Command{UpgradeClaim{Node: "d"}}, true},
+		"an unknown node":   {[]Command{UpgradeClaim{Node: "x"}}, false},
+		"the first streams": {[]Command{streams, UpgradeClaim{Node: "e"}, UpgradeClaim{Node: "b"}}, true},
+	} {
+		if _, res := applyAll(t, s, tc.commands...); res.OK != tc.want {
+			t.Errorf("%s: got %+v, want OK to be %t", name, res, tc.want)
+		}
 	}
 }

@@ -31,7 +31,7 @@ func (c Tick) apply(e transition) Result {
 			}
 			recordHealthChange(e, n, r)
 			recordManualPromotion(e, n, r)
-			recordFirstClone(e, n, r)
+			recordFirstStandby(e, n, r)
 			updateArchived(e, n, r)
 			n.Report = r
 			e.Nodes[id] = n

@@ -32,7 +32,7 @@ func BackupsDue(s *fsm.State, now time.Time, isUnreachable func(fsm.NodeID) bool
 		case run != nil && b.Tool == "":
 			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Failed: fsm.ReasonBackupsOff.With()})
 		case run != nil || b.Tool == "" || !g.IsOpen() || g.Op != nil || g.Maintenance != nil || g.Restore != nil:
-		case isBackupDue(b, g, now) && findFirstStandby(s, g, isUnreachable, hasFailedRelink) == "":
+		case isBackupDue(b, g, now) && !hasAdvancingStandby(s, g, isUnreachable):
 			full := NeedsFullBackup(b, g, now) || g.Backups.Last.Interrupted() && g.Backups.Last.Full
 			out = append(out, fsm.BackupBegin{
 				Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), Full: full,

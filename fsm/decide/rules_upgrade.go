@@ -64,20 +64,23 @@ func (f Facts) hasFormerData() bool {
 // replaceFormerData returns the next step of a standby whose data is from before a final upgrade.
 func (f Facts) replaceFormerData() (Action, fsm.Reason) {
 	isSilent := func(id fsm.NodeID) bool { return slices.Contains(f.Unreachable, id) }
-	needsClone := func(n fsm.Node) bool {
-		if n.ID == f.Self { // This node's own report may be outdated.
-			return f.FailedRelinkEpoch == f.Epoch
+	rank := func(n fsm.Node) upgradeRank {
+		switch {
+		case n.ID != f.Self:
+			return rankByReport(f.State, f.Group, n)
+		case f.mayRelink(): // This node's own report may be outdated.
+			return rankRelinks
 		}
-		return hasFailedRelink(n)
+		return rankNeedsClone
 	}
-	switch first := findFirstStandby(f.State, f.Group, isSilent, needsClone); {
+	switch first := findFirstStandby(f.State, f.Group, isSilent, rank); {
 	case f.replaysBeforeRelink() && f.PG.ReplayObstacle != "":
 		return UnblockReplay{}, becausef("unblocking the replay of the old version's WAL: %s", f.PG.ReplayObstacle)
 	case f.replaysBeforeRelink():
 		return nil, becausef("replaying the old version's WAL, at %s of %s", f.PG.LSN, f.Group.Former.Shutdown.LSN)
 	case f.Running:
 		return StopPG{}, fsm.ReasonFormerData.With()
-	case !f.CanClone:
+	case !f.CanClone && (!f.CanFollow || !f.mayRelink()):
 		return nil, becausef("this node has no usable data (%s); waiting for a primary", fsm.ReasonFormerData.With())
 	case first != "" && first != f.Self:
 		return nil, becausef("the data is from before the major upgrade; %s is upgraded first", f.State.Name(first))
@@ -90,14 +93,17 @@ func (f Facts) replaceFormerData() (Action, fsm.Reason) {
 }
 
 // mayRelink reports whether this standby should try to reuse its files. Relinking consumes the old data, unlike a
-// clone. It is therefore not repeated on a second node if the first one does not start.
+// clone.
 func (f Facts) mayRelink() bool {
-	isFirstBroken := f.Group.Former.AwaitsClone && slices.ContainsFunc(f.State.Members(f.Group.ID),
-		func(n fsm.Node) bool {
-			isUpgradedStandby := n.ID != f.Self && n.ID != f.Group.LastHolder && MayHaveCommits(n.Report)
-			return isUpgradedStandby && n.Report.Conditions.Has(fsm.StartFails)
-		})
-	return f.Group.Former.MayRelink && f.Local.HasUsableData() && f.FailedRelinkEpoch != f.Epoch && !isFirstBroken
+	return f.Group.Former.MayRelink && f.Local.HasUsableData() && f.FailedRelinkEpoch != f.Epoch &&
+		!f.State.MustKeepFormerData(f.Group, f.Self)
+}
+
+// ClonesToKeepFormerData reports whether a standby could be relinked, if another one had not given up its old data.
+func ClonesToKeepFormerData(v View) bool {
+	f := nodeFacts(v)
+	return f.hasFormerData() && f.Local.HasUsableData() && f.FailedRelinkEpoch != f.Epoch &&
+		f.State.MustKeepFormerData(f.Group, f.Self)
 }
 
 // replaysBeforeRelink reports whether the server of the old version may still reach the shutdown checkpoint, which
@@ -109,25 +115,55 @@ func (f Facts) replaysBeforeRelink() bool {
 		!f.PG.Delayed && !f.PG.LimitsTooLow
 }
 
-func hasFailedRelink(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.RelinkFailed) }
+// upgradeRank says how soon a standby can follow the upgraded primary. The lowest rank is best.
+type upgradeRank int
 
-// findFirstStandby returns the standby for which the other standbys and the first backup wait after a major upgrade.
-// It prefers a standby that needs no clone, and then one that can be synchronous and can take over. The result is
-// empty once the group has a standby again, and if all standbys are silent or failing.
-func findFirstStandby(
-	s *fsm.State, g fsm.Group, isSilent func(fsm.NodeID) bool, needsClone func(fsm.Node) bool,
-) fsm.NodeID {
-	isFailing := func(n fsm.Node) bool {
-		return isSilent(n.ID) || n.Report.Conditions.Has(fsm.ActionFailed, fsm.StartFails) ||
-			n.Report.RuleClass == ClassNeedsOperator || n.Report.RuleClass == ClassDamagedData
+const (
+	rankRelinks      upgradeRank = iota
+	rankReplaysFirst             // The standby has yet to reach the old version's shutdown checkpoint.
+	rankNeedsClone
+)
+
+func rankByReport(s *fsm.State, g fsm.Group, n fsm.Node) upgradeRank {
+	switch r := n.Report; {
+	case !g.Former.MayRelink || s.MustKeepFormerData(g, n.ID) || r.Conditions.Has(fsm.RelinkFailed) ||
+		r.RuleClass == ClassNoData || r.State == fsm.StateCloning:
+		return rankNeedsClone
+	case g.Former.Shutdown != nil && r.Role == fsm.RoleStandby && r.Replay <= g.Former.Shutdown.LSN:
+		return rankReplaysFirst
 	}
-	isSlow := func(n fsm.Node) bool { return isFailing(n) || needsClone(n) }
-	return cmp.Or(chooseFirstStandby(s, g, isSlow), chooseFirstStandby(s, g, isFailing))
+	return rankRelinks
 }
 
+// IsUpgradeFailing reports whether a standby does not advance towards following the upgraded primary.
+func IsUpgradeFailing(r fsm.Report) bool {
+	return r.IsUnhealthy() || r.RuleClass == ClassNeedsOperator || r.RuleClass == ClassDamagedData ||
+		r.Conditions.Has(fsm.ActionFailed, fsm.StartFails, fsm.StartSlow, fsm.UpgradeStalled)
+}
+
+// findFirstStandby returns the standby for which the other standbys and the first backup wait after a major upgrade.
+// That is the one which has given up its old data, or else one with the best rank. The result is empty once the group
+// has a standby again, and if all standbys are silent or failing.
+func findFirstStandby(
+	s *fsm.State, g fsm.Group, isSilent func(fsm.NodeID) bool, rank func(fsm.Node) upgradeRank,
+) fsm.NodeID {
+	isFailing := func(n fsm.Node) bool { return isSilent(n.ID) || IsUpgradeFailing(n.Report) }
+	first := chooseFirstStandby(s, g, func(n fsm.Node) bool { return isFailing(n) || n.ID != g.Former.ClaimedBy })
+	for worst := rankRelinks; first == "" && worst <= rankNeedsClone; worst++ {
+		first = chooseFirstStandby(s, g, func(n fsm.Node) bool { return isFailing(n) || rank(n) > worst })
+	}
+	return first
+}
+
+// hasAdvancingStandby reports whether a group still awaits its first standby after a major upgrade, and can expect one.
+func hasAdvancingStandby(s *fsm.State, g fsm.Group, isSilent func(fsm.NodeID) bool) bool {
+	return findFirstStandby(s, g, isSilent, func(fsm.Node) upgradeRank { return rankRelinks }) != ""
+}
+
+// chooseFirstStandby prefers a standby that can be synchronous and can take over.
 func chooseFirstStandby(s *fsm.State, g fsm.Group, isSkipped func(fsm.Node) bool) (first fsm.NodeID) {
 	for _, n := range s.Members(g.ID) {
-		if !g.Former.AwaitsClone || n.ID == g.LastHolder || isSkipped(n) {
+		if !g.Former.AwaitsFirstStandby || n.ID == g.LastHolder || isSkipped(n) {
 			continue
 		}
 		if tags := s.EffectiveTags(n); !tags.NoFailover && !tags.NoSync && !tags.NoStream && tags.ReplicateFrom == "" {
@@ -138,11 +174,25 @@ func chooseFirstStandby(s *fsm.State, g fsm.Group, isSkipped func(fsm.Node) bool
 	return first
 }
 
+// mayAwaitRelink reports whether the first commit on the new version is still to come, and should wait for a standby
+// that reuses its files, even if the group may commit alone.
+func mayAwaitRelink(s *fsm.State, g fsm.Group) bool {
+	return s.Cluster.Upgrade.AwaitsStatistics(g.ID) && g.Former.MayRelink && !g.StrictOff && !g.HasOpenedSinceUpgrade()
+}
+
+// awaitsRelink reports whether a primary that may commit alone keeps a synchronous standby which is still missing after
+// a major upgrade. Clients are paused, so the wait ends well before their sessions would.
+func (f Facts) awaitsRelink(s Sender) bool {
+	n, limit := f.State.Nodes[s.Node], cmp.Or(f.State.Cluster.Upgrade.MaxPause, time.Minute)/2
+	return mayAwaitRelink(f.State, f.Group) && f.minStandbys() == 0 && s.MissingFor < limit && !s.IsNodeMissing &&
+		!IsUpgradeFailing(n.Report) && rankByReport(f.State, f.Group, n) != rankNeedsClone
+}
+
 // MayDeleteSupersededData reports whether a standby may make room for its clone after a major upgrade. Until the group
 // has a standby again, only one fixed member may, so that failing clones cannot delete every old copy.
 func MayDeleteSupersededData(s *fsm.State, g fsm.Group, self fsm.NodeID) bool {
 	first := chooseFirstStandby(s, g, func(fsm.Node) bool { return false })
-	return s.Cluster.Upgrade.OneCopy && (first == "" || first == self)
+	return s.Cluster.Upgrade.OneCopy && !s.MustKeepFormerData(g, self) && (first == "" || first == self)
 }
 
 // HasSupersededData reports whether the data directory is of no use since a major upgrade, and the group's primary has

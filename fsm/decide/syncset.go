@@ -44,7 +44,11 @@ func InitialSyncSet(g fsm.Group, minStandbys int, followers, candidates []fsm.No
 
 func (f GroupFacts) initialSyncSetOf(winner fsm.NodeID, followers []fsm.NodeID) fsm.SyncSet {
 	candidates := f.State.SyncCandidates(f.Group.ID, winner)
-	return InitialSyncSet(f.Group, f.State.MinStandbys(f.Group, winner), followers, candidates)
+	minStandbys := f.State.MinStandbys(f.Group, winner)
+	if mayAwaitRelink(f.State, f.Group) && len(candidates) > 0 {
+		minStandbys = max(minStandbys, 1)
+	}
+	return InitialSyncSet(f.Group, minStandbys, followers, candidates)
 }
 
 // minStandbys returns the least number of standbys that the commits of the group's lease holder must wait for.
@@ -194,7 +198,7 @@ func (f Facts) absenceReason(id fsm.NodeID) fsm.Reason {
 	// One flush can take longer than MaxSyncDelay. Only the standby's own node can see that its disk still works.
 	isWaitingForDisk := report.Conditions.Has(fsm.DiskSlow) && !report.IsUnhealthy() && !s.IsNodeMissing
 	switch {
-	case s.Node == "":
+	case s.Node == "", !f.isConnected(s) && f.awaitsRelink(s):
 	case !f.isConnected(s) && s.MissingFor >= timeout:
 		return fsm.ReasonStandbyMissing.With(s.MissingFor.Round(100 * time.Millisecond))
 	case s.StalledFor >= MaxSyncDelay(f.Settings) && !isWaitingForDisk:

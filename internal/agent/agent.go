@@ -123,6 +123,7 @@ type Agent struct {
 	route     routeTracker
 	progress  progress.ReportTracker
 	callbacks callbackTracker
+	upgrade   upgradeStallTracker
 }
 
 // New returns an agent that is idle until Run is called.

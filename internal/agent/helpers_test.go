@@ -122,7 +122,7 @@ func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(
 			Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
 			Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles,
 			TerminateConsumers: func(ctx context.Context, pids []int) error { return pg.call(ctx, "expel %v", pids) },
-			Probe:              pg.Probe, CheckDisks: pg.Disks,
+			Probe:              pg.Probe, CheckDisks: pg.Disks, Converter: fakeConverter{fixture: b},
 			Self: self, Control: fakeControl{b}, Peers: fakePeers{b}, Sentinel: &fakeSentinel{b},
 			Clock: func() lease.Stamp { return lease.Stamp{Raw: time.Since(b.began), Boot: time.Since(b.began)} },
 			Log:   slog.New(slog.DiscardHandler), Hooks: noHooks{}, Advertised: b.advertised,

@@ -48,6 +48,7 @@ type rebuilder struct {
 	mismatchEpoch  atomic.Pointer[fsm.Epoch] // see decide.View.WALMismatchEpoch
 
 	failedRelink atomic.Pointer[relinkFailure]
+	deltaTimer   poll.StallTimer[fsm.Epoch] // begins with an epoch's first ErrDeltaUnavailable
 }
 
 func (r *rebuilder) initDB(ctx context.Context, t Topology) error {
@@ -142,6 +143,11 @@ func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone, re
 	if decide.HasSupersededData(g, v.Local) {
 		opts = CloneOptions{IsOldDataRedundant: true, MayDeleteOld: decide.MayDeleteSupersededData(v.State, g, r.self)}
 	}
+	if opts.MayDeleteOld && g.Former.MayRelink && g.Former.AwaitsFirstStandby {
+		if err := r.claimFormerData(ctx, g.ID); err != nil {
+			return err
+		}
+	}
 	if v.Sentinel.Postmaster != 0 {
 		// A running standby still serves readers, so it is not stopped for a clone that would not fit.
 		if err := r.pg.CheckCloneSpace(ctx, from, opts); err != nil {
@@ -158,7 +164,12 @@ func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone, re
 			r.log.Warn("could not record the reason for the clone in the history", "error", err)
 		}
 	}
+	ctx, cancel := r.endCloneForRelink(ctx, v)
+	defer cancel()
 	if err := r.pg.Clone(ctx, RebuildSource{from, x.Epoch, g.TimelineEpochs()}, opts); err != nil {
+		if errors.Is(context.Cause(ctx), poll.ErrObsolete) {
+			return errRetry
+		}
 		return err
 	}
 	r.recordedEpoch = fsm.Epoch{}

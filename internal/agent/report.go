@@ -93,6 +93,7 @@ func clientTarget(v decide.View, g fsm.Group, r fsm.Report) health.ClientTarget 
 func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	found := slices.Clone(a.observed.Conditions)
 	found.Add(v.Sentinel.Watchdog, a.releaser.promotionObstacle(), a.relinkCondition(v))
+	found.Add(a.upgrade.update(v, a.control.group(v.State), a.observed.HasStarted, time.Now()))
 	if a.observed.IsReceiverHung { // The primary keeps waiting for a standby that reports a slow disk.
 		found = slices.DeleteFunc(found, func(c fsm.Condition) bool { return c.Is(fsm.DiskSlow) })
 	} else if !found.Has(fsm.DiskSlow) {

@@ -19,8 +19,8 @@ type Converter interface {
 	// after which the old directory never starts again. A repeated call succeeds only if the first was completed.
 	Convert(ctx context.Context, u fsm.MajorUpgrade) error
 	// Relink builds the directory of the new version from a stopped standby's old files. Its last step sets
-	// decide.Local.ConvertingTo. Until then, the old directory is unchanged.
-	Relink(ctx context.Context, s *fsm.State) error
+	// decide.Local.ConvertingTo. Until then, the old directory is unchanged. That step is omitted if claim fails.
+	Relink(ctx context.Context, s *fsm.State, claim func() error) error
 	// Install replaces the data directory with the converted one, whose timeline has the given lineage.
 	Install(ctx context.Context, lineage map[fsm.Timeline]fsm.Epoch) error
 }

@@ -86,6 +86,7 @@ var commandRules = []rpc.Rule{
 	allowNodes[fsm.EligibleSet]("make members eligible in failsafe mode"),
 	allowNodes[fsm.OperationMove]("advance an operation"),
 	allowNodes[fsm.UpgradeAdvance]("advance a major upgrade"),
+	allowNodes[fsm.UpgradeClaim]("give up a standby's data from before a major upgrade"),
 	allowNodes[fsm.RecordTiming]("record how long a failover took"),
 	allowNodes[fsm.RecordSessions]("record the sessions that a switchover has ended"),
 	allowNodes[fsm.RecordTermination]("record a transaction that a failover has terminated"),

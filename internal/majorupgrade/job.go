@@ -113,6 +113,11 @@ func (j *Job) Run(ctx context.Context) error {
 	if err := j.Env.CatchUp(ctx); err != nil {
 		return err
 	}
+	if s := j.Env.State(); !s.Cluster.Upgrade.IsRunning() && s.Groups[j.Env.Group()].Former.MayRelink {
+		if err := j.Converter.DiscardInterruptedRelink(ctx); err != nil {
+			j.Env.Log.Warn("could not remove the files of an interrupted relink", "error", err)
+		}
+	}
 	var cleanedUpID, removedDeltaID string
 	var unregisteredAt time.Time
 	return j.Env.Changes.Run(ctx, func() time.Duration {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/agent"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/convert"
 	"matriarch/transport"
@@ -18,7 +19,7 @@ import (
 const deltaTimeout = 30 * time.Second
 
 // Relink implements agent.Converter.
-func (j *Job) Relink(ctx context.Context, s *fsm.State) error {
+func (j *Job) Relink(ctx context.Context, s *fsm.State, claim func() error) error {
 	g := s.Groups[j.Env.Group()]
 	if len(g.Grants) == 0 || g.Grants[0].Timeline != 1 {
 		return errors.New("the cluster state no longer has the first timeline of the new version")
@@ -33,20 +34,24 @@ func (j *Job) Relink(ctx context.Context, s *fsm.State) error {
 	delta, sink := io.Pipe()
 	defer delta.Close()
 	go func() { sink.CloseWithError(j.fetchDelta(fetchCtx, source, sink)) }()
-	target := convert.RelinkTarget{Major: s.Cluster.UpgradedTo, SystemID: g.SystemID, Former: g.Former}
+	target := convert.RelinkTarget{Major: s.Cluster.UpgradedTo, SystemID: g.SystemID, Former: g.Former, Claim: claim}
 	return j.Converter.Relink(ctx, target, delta)
 }
 
-// fetchDelta copies the delta of the converted node. It waits for that node only while it is the primary, because
-// another primary may be waiting for this standby.
+// fetchDelta copies the delta of the converted node. It does not wait for that node while another primary may be
+// waiting for this standby.
 func (j *Job) fetchDelta(ctx context.Context, source fsm.Node, to io.Writer) error {
 	for offset, answeredAt := int64(0), time.Now(); ; {
 		chunk, err := ReadDelta.Send(ctx, j.Env.Router, source, offset)
 		_, isRefusal := errors.AsType[*transport.Error](err)
-		mayRetry := !isRefusal && j.Env.GroupState().Lease.Holder == source.ID && time.Since(answeredAt) < deltaTimeout
+		g := j.Env.GroupState()
+		mayRetry := err != nil && !isRefusal && (g.Lease.Holder == source.ID || g.IsOpen())
 		switch {
-		case err != nil && mayRetry && poll.Sleep(ctx, poll.Interval):
+		case mayRetry && time.Since(answeredAt) < deltaTimeout && poll.Sleep(ctx, poll.Interval):
 			continue
+		case mayRetry:
+			return fmt.Errorf("could not fetch the new catalogs from %s: %w: %s", source.Name,
+				agent.ErrDeltaUnavailable, err.Error()) // A timeout of the request is no timeout of the job.
 		case err != nil:
 			return fmt.Errorf("could not fetch the new catalogs from %s: %w", source.Name, err)
 		case len(chunk) == 0:

@@ -101,6 +101,31 @@ func (f *problemFinder) explainUpgradeOutage(p *Problem, g fsm.Group) {
 	}
 }
 
+// explainUpgradeWait replaces the advice for a group whose first commit after a major upgrade waits, because the
+// standby that has given up its old data is down or fails.
+func (f *problemFinder) explainUpgradeWait(p *Problem, g fsm.Group) {
+	s := f.st.State
+	first, isClaimed := s.Nodes[g.Former.ClaimedBy]
+	if _, isSilent := f.st.Silence(first.ID); !isClaimed || !isSilent && !decide.IsUpgradeFailing(first.Report) {
+		return
+	}
+	set := "matriarch config set" + s.Label(g.ID).Flag() + " strict=false"
+	p.Step = NextStep{"repair " + first.Name + ", or commit on one host", set}
+	for _, n := range s.Members(g.ID) {
+		if n.ID == first.ID || n.ID == g.LastHolder {
+			continue
+		}
+		p.Reaction = "clones another standby, whose data from before the upgrade is kept until a standby streams"
+		if s.Cluster.Upgrade.OneCopy && n.Report.Conditions.Has(fsm.ActionFailed) {
+			p.Step = NextStep{
+				"repair " + first.Name + ", or run '" + set + "'; if " + n.Name +
+					" has no room for a clone, and may delete its old data",
+				"matriarch reinit " + n.Name + " --one-copy",
+			}
+		}
+	}
+}
+
 // MayHideUpgradedData reports whether a node must be started or removed before a standby converts its old data. The
 // node is down, and may have been cloned since its last report.
 func (st Status) MayHideUpgradedData(n fsm.Node) bool {

@@ -64,3 +64,26 @@ func TestOldDataIsNotConvertedWhileAnotherMemberIsDown(t *testing.T) {
 		}
 	}
 }
+
+func TestWayOutIsNamedWhileRelinkedStandbyFails(t *testing.T) {
+	fails := editStandby(func(r *fsm.Report) { *r = fsm.Report{Conditions: fsm.Conditions{fsm.StartFails.With()}} })
+	for _, hasRoom := range []bool{true, false} {
+		st := statusWith(fails, func(st *view.Status) {
+			old := fsm.Node{ID: "old", Name: "work1-3", Group: 1}
+			if !hasRoom {
+				old.Report.Conditions.Add(fsm.ActionFailed.With("not enough free space"))
+			}
+			st.State.Nodes[old.ID], st.SinceKeepalive[old.ID] = old, 0
+			st.State.Cluster.Upgrade.OneCopy = true
+			viewtest.ChangeGroup(st, 1, func(g *fsm.Group) {
+				g.Strict = true
+				g.Former = fsm.FormerData{AwaitsFirstStandby: true, ClaimedBy: viewtest.Work1}
+				g.Sync = fsm.SyncState{Sets: []fsm.SyncSet{{}, fsm.NewSyncSet(1, viewtest.Work1, old.ID)}}
+			})
+		})
+		advice := problemOf(st, "commits-wait").Next
+		require.Contains(t, advice, "repair work1-1")
+		require.Contains(t, advice, "strict=false")
+		require.Equal(t, !hasRoom, strings.Contains(advice, "matriarch reinit work1-3 --one-copy"), advice)
+	}
+}

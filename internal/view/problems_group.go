@@ -113,6 +113,7 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 			"%s waiting for a standby: %s accepts clients once %s acknowledged its first commit",
 			cause, g.Primary, Pluralize(k, "standby has", "standbys have"))
 		p.Since = lost
+		f.explainUpgradeWait(p, raw)
 	case g.CommitsBlocked:
 		f.addAboutGroup("commits-wait", g.ID, "%s waiting for a standby: commits on %s need %s",
 			cause, g.Primary, g.Sync)

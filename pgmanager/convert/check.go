@@ -50,8 +50,11 @@ type Findings struct {
 	Parts []message.Parts `json:"parts,omitempty"`
 	// Libraries maps each library that the functions and slots need to one of those objects.
 	Libraries map[string]string `json:"library_users,omitempty"`
-	// ConversionTime is how long the conversion of a copy of the schema took.
+	// ConversionTime is how long the conversion of a copy of the schema took, including DeltaTime.
 	ConversionTime time.Duration `json:"conversion_time,omitempty"`
+	// DeltaTime is how long it took to write that conversion's delta, which had DeltaSize bytes.
+	DeltaTime time.Duration `json:"delta_time,omitempty"`
+	DeltaSize int64         `json:"delta_size,omitempty"`
 }
 
 // schemaFacts describes the running server's databases for the rehearsal.

@@ -102,6 +102,15 @@ func takeInventory(ctx context.Context, dir string, major int) (inventory, error
 	return files, ctx.Err()
 }
 
+// takeInventory lists the relations' files in the old data directory.
+func (w *workspace) takeInventory(ctx context.Context) (old inventory, err error) {
+	err = w.old.Account.Do(func() (err error) {
+		old, err = takeInventory(ctx, w.old.DataDir, w.old.Tools().Version.Major())
+		return err
+	})
+	return old, errutil.Wrap(err, "could not list the files of the relations")
+}
+
 // deltaWriter writes the delta of a converted data directory. Its methods need the rights of PostgreSQL's account.
 type deltaWriter struct {
 	dir     string
@@ -281,13 +290,9 @@ func (c *Converter) convertWithDelta(
 	if shutdown == nil || control.Checkpoint != shutdown.LSN {
 		return errors.Join(c.RemoveDelta(), convert())
 	}
-	var old inventory
-	err = c.Host.Account.Do(func() (err error) {
-		old, err = takeInventory(ctx, w.old.DataDir, w.old.Tools().Version.Major())
-		return err
-	})
+	old, err := w.takeInventory(ctx)
 	if err != nil {
-		return fmt.Errorf("could not list the files of the relations: %w", err)
+		return err
 	}
 	if err := convert(); err != nil {
 		return err

@@ -21,6 +21,8 @@ type RelinkTarget struct {
 	Major    int
 	SystemID string // of the new version's data
 	Former   fsm.FormerData
+	// Claim returns an error unless the standby may give up its old data. Relink calls it before its last step.
+	Claim func() error
 }
 
 // Relink builds a stopped standby's data directory of the new version from its old files and the converted node's
@@ -61,6 +63,9 @@ func (c *Converter) Relink(ctx context.Context, target RelinkTarget, delta io.Re
 	if err == nil {
 		err = next.SyncDataDir(ctx, next.DataDir)
 	}
+	if err == nil {
+		err = target.Claim()
+	}
 	if err != nil {
 		return errors.Join(err, c.discard(ctx, next.DataDir))
 	}
@@ -68,6 +73,28 @@ func (c *Converter) Relink(ctx context.Context, target RelinkTarget, delta io.Re
 		return err
 	}
 	return c.recordConversion(target.SystemID)
+}
+
+// DiscardInterruptedRelink removes the new directory if a crash has interrupted Relink before its last step. The links
+// in that directory would keep a clone from reusing the space of the old files. No upgrade may be running.
+func (c *Converter) DiscardInterruptedRelink(ctx context.Context) error {
+	if !c.targetMu.TryLock() { // Relink removes the directory itself, and Install needs it.
+		return nil
+	}
+	defer c.targetMu.Unlock()
+	p, err := c.Data.Locate()
+	if err != nil {
+		return err
+	}
+	local, err := c.State.Read()
+	if err != nil {
+		return err
+	}
+	dir := p.Path + targetSuffix
+	if u := local.Unfinished; u != nil && (u.ConvertingTo != "" || u.Swap != nil && u.Swap.From == dir) {
+		return nil
+	}
+	return c.discard(ctx, dir)
 }
 
 func isStandby(control pgformat.ControlData) bool {

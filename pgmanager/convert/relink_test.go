@@ -238,6 +238,29 @@ func TestInterruptedRelinkIsRepeated(t *testing.T) {
 	s.requireRelinked(s.next.DataDir)
 }
 
+func TestInterruptedRelinkLeavesNoLinks(t *testing.T) {
+	delta, s := newDelta(t), newOldStandby(t)
+	before := readTree(t, s.Base)
+	s.Must(s.build(delta))
+	s.Must(s.converter.DiscardInterruptedRelink(t.Context()))
+	require.Empty(t, cmp.Diff(before, readTree(t, s.Base)))
+
+	s.Must(s.build(delta))
+	s.Must(s.converter.recordConversion("7"))
+	s.Must(s.converter.DiscardInterruptedRelink(t.Context()))
+	s.requireRelinked(s.next.DataDir)
+}
+
+func TestRehearsalMeasuresDelta(t *testing.T) {
+	dir := t.TempDir()
+	writeTree(t, dir, tree{"base/5/1259": pages("abc")})
+	var delta bytes.Buffer
+	var f Findings
+	require.NoError(t, writeDelta(t.Context(), &delta, dir, 16, nil))
+	require.NoError(t, f.measureDelta(t.Context(), dir, 16, nil))
+	require.EqualValues(t, delta.Len(), f.DeltaSize)
+}
+
 // TestInterruptedInstallationIsCompleted repeats the first steps of Install, and then lets a restarted agent call it.
 func TestInterruptedInstallationIsCompleted(t *testing.T) {
 	delta := newDelta(t)

@@ -58,11 +58,35 @@ func (c *Converter) rehearse(ctx context.Context, o fsm.UpgradeOptions, facts sc
 		_, _ = w.querySingleUser(ctx, w.old, database, reset, "SELECT ''") // The database may not have been copied.
 	}
 	began := time.Now()
+	old, err := w.takeInventory(ctx)
+	if err != nil {
+		return err
+	}
 	if err := w.convert(ctx, o); err != nil {
 		return err
 	}
+	err = c.Host.Account.Do(func() error { return f.measureDelta(ctx, w.newDir, o.To, old) })
+	if err != nil {
+		return fmt.Errorf("could not read the new catalogs: %w", err)
+	}
 	f.ConversionTime = time.Since(began)
 	return copyUserFiles(c.Host, w.next)
+}
+
+// byteCounter is a writer that only counts.
+type byteCounter struct{ size *int64 }
+
+func (c byteCounter) Write(p []byte) (int, error) {
+	*c.size += int64(len(p))
+	return len(p), nil
+}
+
+// measureDelta records the cost of writeDelta, without storing the delta.
+func (f *Findings) measureDelta(ctx context.Context, dir string, major int, old inventory) error {
+	began := time.Now()
+	err := writeDelta(ctx, byteCounter{&f.DeltaSize}, dir, major, old)
+	f.DeltaTime = time.Since(began)
+	return err
 }
 
 // checkCitusVersions returns an error unless the new version's package of Citus has the given versions.

@@ -55,17 +55,25 @@ func (h executor) Convert(ctx context.Context, u fsm.MajorUpgrade) error {
 }
 
 // Relink builds the directory of the new version, if the standby has all WAL of the old one.
-func (h executor) Relink(ctx context.Context, s *fsm.State) error {
+func (h executor) Relink(ctx context.Context, s *fsm.State, claim func() error) error {
 	if err := h.enter(ctx, 50, 500); err != nil {
 		return err
 	}
-	defer h.leave()
 	g, old := s.Groups[h.s.m.group], h.s.dir
+	hasAllWAL := g.Former.Shutdown.IsContainedIn(old.tl, h.s.lineage[old.tl], lsn(len(old.wal)))
+	h.leave()
+	if !hasAllWAL {
+		return errors.New("the standby has not replayed the shutdown checkpoint")
+	}
+	if err := claim(); err != nil {
+		return err
+	}
+	if err := h.enter(ctx, 0, 50); err != nil {
+		return err
+	}
+	defer h.leave()
 	if h.s.proc != nil {
 		h.s.w.violate("%s: the data of a running server is relinked", h.s.m.name)
-	}
-	if !g.Former.Shutdown.IsContainedIn(old.tl, h.s.lineage[old.tl], lsn(len(old.wal))) {
-		return errors.New("the standby has not replayed the shutdown checkpoint")
 	}
 	h.s.unfinished, h.s.convertingTo = "unfinished upgrade", g.SystemID
 	h.s.converted = &dataDir{systemID: g.SystemID, tl: 1, maxTimeline: 1}

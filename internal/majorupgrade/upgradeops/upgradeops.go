@@ -34,11 +34,13 @@ type GroupPlan struct {
 	Group        fsm.Group
 	Size         int64         // in bytes
 	CloneTime    time.Duration // the estimated time until a standby has been cloned
-	Outage       time.Duration // the estimated time without writes, apart from strict mode
+	RelinkTime   time.Duration // the estimated time until a standby has reused its files
+	Outage       time.Duration // the estimated time without writes, apart from the wait for a standby
 	LogicalSlots []string
 	Warnings     []string
 
-	AwaitsStandby bool // The first commit waits for a standby.
+	AwaitsStandby bool // The first commit waits for a standby, even if that needs a clone.
+	AwaitsRelink  bool // The first commit waits for a standby that reuses its files.
 	NeedsClone    bool // Too few standbys are expected to reuse their files.
 
 	objections []error
@@ -93,6 +95,7 @@ func (p *GroupPlan) check(ctx context.Context, r *ops.Runner, s *fsm.State, prim
 	data := ask(primary, req)
 	p.LogicalSlots = data.LogicalSlots
 	p.Outage = (data.ConversionTime + restartTime).Round(time.Second)
+	p.RelinkTime = estimateRelink(data.Findings)
 	req.Libraries, req.Footprint = data.Libraries, data.Footprint
 	req.HasChecksums = data.HasChecksums
 	reads := int64(1)
@@ -249,7 +252,8 @@ func (f standbyFailures) update(st view.Status, now time.Time) error {
 // describeFailure returns the error of a node's last clone or start, or "" if that has not failed.
 func describeFailure(n fsm.Node) string {
 	found := n.Report.Conditions
-	return cmp.Or(found.Find(fsm.ActionFailed, fsm.ServerExited).FailureMessage(), found.Find(fsm.StartFails).String())
+	return cmp.Or(found.Find(fsm.ActionFailed, fsm.ServerExited).FailureMessage(),
+		found.Find(fsm.StartFails, fsm.UpgradeStalled).String())
 }
 
 // listRemainingWork returns the tasks that the cluster is still working on, and an error for those that have failed.
@@ -274,7 +278,7 @@ func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
 		case !g.IsOpen() || !primary.Report.Open:
 			add(primary, "waiting for a primary that accepts writes; see 'matriarch status' if this persists")
 		case u.Phase == fsm.UpgradeAborted || s.Cluster.Settings.Backups.Tool == "" || len(g.UsableBackups()) > 0:
-		case backup == nil && g.Former.AwaitsClone && g.Backups.Run == nil:
+		case backup == nil && g.Former.AwaitsFirstStandby && g.Backups.Run == nil:
 			add(primary, "waiting for a standby before the first backup")
 		case backup == nil || backup.Interrupted() || g.Backups.Run != nil:
 			add(primary, "taking a full backup")

@@ -166,7 +166,7 @@ func TestComputeTargets(t *testing.T) {
 			s.Nodes["c3"] = n
 		}), limit, "c1 | w1 | c1* c2 (c3*) | "},
 		"standbys are cloned after an upgrade": {newCitusState(
-			editGroup(0, func(g *fsm.Group) { g.Former.AwaitsClone = true }),
+			editGroup(0, func(g *fsm.Group) { g.Former.AwaitsFirstStandby = true }),
 			editReport("c2", func(r *fsm.Report) { r.State = fsm.StateCloning }),
 			editReport("c3", func(r *fsm.Report) { r.State = fsm.StateStopped }),
 		), limit, "c1 | w1 | c1* (c2) | "},

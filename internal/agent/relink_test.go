@@ -1,0 +1,96 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// fakeConverter implements only Relink.
+type fakeConverter struct {
+	Converter
+	*fixture
+}
+
+func (c fakeConverter) Relink(ctx context.Context, _ *fsm.State, claim func() error) error {
+	if err := c.call(ctx, "relink"); err != nil {
+		return err
+	}
+	if err := claim(); err != nil {
+		return err
+	}
+	return c.call(ctx, "commit-relink")
+}
+
+// asStandbyWithFormerData sets the fixture up as node b, a stopped standby whose primary was upgraded.
+func asStandbyWithFormerData(b *fixture) {
+	asStandby(b)
+	b.sentinel, b.obs = decide.Sentinel{}, Observation{}
+	b.updateGroup(func(g *fsm.Group) {
+		g.SystemID, g.Former = "new", fsm.FormerData{SystemID: "sys", MayRelink: true, AwaitsFirstStandby: true}
+	})
+	b.hooks["clone"], b.hooks["commit-relink"] = hang, hang
+}
+
+func TestOnlyLastingRelinkFailureCostsClone(t *testing.T) {
+	for _, tc := range []struct {
+		step                string
+		err                 error
+		clonesSoon, isFinal bool
+	}{
+		{"relink", errors.New("a file is missing"), true, true},
+		{"relink", ErrDeltaUnavailable, false, true},
+		{"submit-upgrade_claim", errors.New("there is no leader"), false, false},
+	} {
+		withAgent(t, "b", func(b *fixture) {
+			asStandbyWithFormerData(b)
+			b.hooks[tc.step] = func(context.Context) error { return tc.err }
+		}, func(b *fixture) {
+			time.Sleep(time.Minute)
+			require.Equal(b.t, tc.clonesSoon, b.count("clone") > 0, tc.err)
+			time.Sleep(relinkRetryTime)
+			require.Equal(b.t, tc.isFinal, b.count("clone") > 0, tc.err)
+			require.Zero(b.t, b.count("commit-relink"), tc.err)
+		})
+	}
+}
+
+func TestCloneGivesWayToRelinkOnceFirstStandbyStreams(t *testing.T) {
+	withAgent(t, "b", func(b *fixture) {
+		asStandbyWithFormerData(b)
+		b.state.Nodes["c"] = fsm.Node{ID: "c", Report: fsm.Report{Conditions: fsm.Conditions{fsm.StartFails.With()}}}
+		b.updateGroup(func(g *fsm.Group) { g.Former.ClaimedBy = "c" })
+	}, func(b *fixture) {
+		time.Sleep(time.Minute)
+		require.Zero(b.t, b.count("relink"))
+		b.update(func() {
+			b.updateGroup(func(g *fsm.Group) { g.Former.ClaimedBy, g.Former.AwaitsFirstStandby = "", false })
+		})
+		time.Sleep(time.Minute)
+		b.assertOrder("clone", "relink", "commit-relink")
+	})
+}
+
+func TestStandbyReportsStandstillAfterUpgrade(t *testing.T) {
+	g := startState().Groups[0]
+	g.Former = fsm.FormerData{MayRelink: true, AwaitsFirstStandby: true}
+	v, now := decide.View{Self: "b", PG: decide.Postgres{Reachable: true}}, time.Now()
+	var tracker upgradeStallTracker
+	isStalled := func() bool {
+		now = now.Add(upgradeStallTime)
+		return tracker.update(v, g, true, now).Is(fsm.UpgradeStalled)
+	}
+	for v.PG.LSN = 1; v.PG.LSN < 4; v.PG.LSN++ {
+		require.False(t, isStalled(), "replay advances")
+	}
+	v.PG.LSN--
+	require.True(t, isStalled())
+	v.PG.Streaming = true
+	require.False(t, isStalled())
+}
