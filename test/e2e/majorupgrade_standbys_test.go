@@ -8,7 +8,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -96,8 +98,8 @@ func (l *upgradeLab) runTool(name string, args ...string) {
 	require.NoError(l.T, err, "%s: %s", name, out)
 }
 
-// verifyData compares the tables on all nodes with those of the primary, and checks that primary with pg_amcheck and
-// pg_visibility. It then stops one node after another for pg_checksums.
+// verifyData compares the tables on all nodes with those of the primary, checks that primary with pg_visibility, and
+// calls verifyFiles.
 func (l *upgradeLab) verifyData(tables ...string) {
 	l.T.Helper()
 	p := l.WaitPrimary(0)
@@ -110,6 +112,12 @@ func (l *upgradeLab) verifyData(tables ...string) {
 	p.Exec("app", "CREATE EXTENSION amcheck", "CREATE EXTENSION pg_visibility")
 	wantNumber(l.T, p, `SELECT count(*) FROM pg_class, LATERAL (SELECT pg_check_visible(oid)
 		UNION ALL SELECT pg_check_frozen(oid)) wrong WHERE relkind = 'r' AND relnamespace = 'public'::regnamespace`, 0)
+	l.verifyFiles(p, others(l.Nodes, p)...)
+}
+
+// verifyFiles checks a primary with pg_amcheck, and then stops its standbys and itself in turn for pg_checksums.
+func (l *upgradeLab) verifyFiles(p *cluster.Node, standbys ...*cluster.Node) {
+	l.T.Helper()
 	conn, err := p.Connect(l.T.Context(), "app")
 	l.must(err)
 	login := conn.Config()
@@ -117,9 +125,10 @@ func (l *upgradeLab) verifyData(tables ...string) {
 	address, port, _ := net.SplitHostPort(p.PG())
 	keyPair := filepath.Join(p.Dir, "pg", "tls", "superuser")
 	l.runTool("pg_amcheck", "--heapallindexed", "--parent-check", fmt.Sprintf(
-		"host=%s port=%s dbname=app user=%s password=%s sslcert=%s.crt sslkey=%[5]s.key",
+		"host=%s port=%s dbname=app user=%s password=%s sslcert=%s.crt sslkey=%[5]s.key "+
+			"options=--citus.show_shards_for_app_name_prefixes=*",
 		address, port, login.User, login.Password, keyPair))
-	for _, n := range append(others(l.Nodes, p), p) {
+	for _, n := range append(standbys, p) {
 		n.Interrupt()
 		l.runTool("pg_checksums", "--check", "-D", n.DataDir())
 		n.Start()
@@ -176,6 +185,113 @@ func TestRelinkedStandbyTakesOver(t *testing.T) {
 	wantNumber(t, next, "SELECT count(*) FROM cache", 0)
 	next.Exec("app", "INSERT INTO cache VALUES (2)", "INSERT INTO fixed SELECT generate_series(1001, 2000)")
 	l.verifyData("busy", "fixed", "loaded", "pg_largeobject")
+}
+
+// TestRelinkedStandbysTakeOverWithCitus upgrades two pairs under distributed transactions, and fails over in both.
+func TestRelinkedStandbysTakeOverWithCitus(t *testing.T) {
+	full.Only(t)
+	needsCitusForBothVersions(t)
+	l := newUpgradeLab(t)
+	first := l.Bootstrap("c1")
+	l.Join(0, "c2")
+	l.Join(1, "a1", "a2")
+	l.WaitHealthy()
+	waitMetadataInSync(l.Cluster, first)
+	createBankTables(l.Cluster)
+	first.Exec("app", "CREATE EXTENSION amcheck", "CREATE TABLE fixed (n int)", "INSERT INTO fixed VALUES (1)",
+		"SELECT create_distributed_table('fixed', 'n', shard_count => 2)")
+	for _, n := range l.Nodes {
+		waitNumber(l.Cluster, n, "SELECT count(*) FROM pg_class WHERE relname = 'fixed'", 1)
+	}
+	inodes := l.readInodes()
+	ctx, stop := context.WithCancel(t.Context())
+	var clients sync.WaitGroup
+	var transfers atomic.Int64
+	clients.Go(func() { runTransfers(ctx, first, &transfers) })
+	l.upgrade()
+	stop()
+	clients.Wait()
+	require.NotZero(t, transfers.Load())
+	require.Equal(t, inodes, l.readInodes(), "a standby was cloned")
+	for id, g := range l.State().Groups {
+		for _, h := range l.State().History[id] {
+			require.False(t, h.Kind == fsm.EventSyncProposed && h.Epoch == g.Epoch,
+				"group %d has not waited for its standby: %s", id, h.Reason)
+		}
+	}
+
+	const digest = "SELECT hashtext(string_agg(a::text, ',' ORDER BY a::text)) FROM accounts a"
+	l.waitNoPreparedTransactions()
+	before := query[int](t, first, digest)
+	former := []*cluster.Node{first, l.WaitPrimary(1)}
+	for group := range former {
+		failOver(l.Cluster, group)
+	}
+	p := l.WaitPrimary(0)
+	waitMetadataInSync(l.Cluster, p)
+	waitNumber(l.Cluster, p, digest, before)
+	wantNumber(t, p, "SELECT sum(balance) FROM accounts", bankAccounts*bankBalance)
+	p.Exec("app", "UPDATE accounts SET balance = balance + 1")
+	for group, n := range former {
+		require.NotEqual(t, n, l.WaitPrimary(group))
+		l.verifyFiles(l.WaitPrimary(group), n)
+	}
+}
+
+func (l *upgradeLab) waitNoPreparedTransactions() {
+	for id := range l.State().Groups {
+		waitNumber(l.Cluster, l.WaitPrimary(int(id)), "SELECT count(*) FROM pg_prepared_xacts", 0)
+	}
+}
+
+// TestPowerCutInEachUpgradePhase cuts the primary's power in one phase after another, under writes. Only the last
+// attempt becomes final.
+func TestPowerCutInEachUpgradePhase(t *testing.T) {
+	full.Only(t)
+	l := startOldGroup(t, "--proxy-mode", "move")
+	l.createOrdersTable()
+	l.WaitPrimary(0).Exec("app", "CREATE TABLE busy (id serial PRIMARY KEY, note text)", "CREATE INDEX ON busy (note)")
+	w := l.Write(0)
+	phases := []fsm.UpgradePhase{fsm.UpgradePreparing, fsm.UpgradePausing, fsm.UpgradeStopping, fsm.UpgradeConverting}
+	l.must(os.WriteFile(l.gate, nil, 0o600))
+	for i, phase := range phases {
+		w.WaitAck()
+		p := l.WaitPrimary(0)
+		stop := l.changeRows(p)
+		if phase == fsm.UpgradePausing { // The proxies wait for an open transaction.
+			openShopSession(t, p, "BEGIN")
+		}
+		l.begin()
+		var seen fsm.UpgradePhase
+		l.Catch("the phase "+string(phase)+" has begun", func() bool {
+			seen = l.State().Cluster.Upgrade.Phase
+			return !slices.Contains(phases[:i], seen)
+		})
+		p.PowerOff()
+		t.Logf("the power was cut in the phase %s", seen)
+		require.Contains(t, phases, seen)
+		l.waitOutcome("was aborted")
+		l.WaitPrimary(0, p)
+		stop()
+		p.Start()
+		l.wantVersion(l.old)
+		l.removeOldDirectories()
+	}
+	l.must(os.Remove(l.gate))
+
+	p := l.WaitPrimary(0)
+	stop := l.changeRows(p)
+	l.begin()
+	l.waitOutcome("is final")
+	p.PowerOff()
+	p.Start()
+	l.upgrade()
+	w.WaitAck()
+	stop()
+	failOver(l.Cluster, 0)
+	w.WaitAck()
+	w.Check()
+	l.verifyData("busy")
 }
 
 // TestStandbyWithWrongFilesIsCloned removes a file on one standby, and shortens it on another. The last standby must be
