@@ -35,7 +35,7 @@ func TestFailoverHintPassesOverNoSurvivor(t *testing.T) {
 		candidate string
 		warns     bool
 	}{
-		{"nofailover is ahead", edits{recruits(c, b), noFailover}, "n-b", false},
+		{"nofailover is ahead", edits{recruits(c, b), noFailover, copyFailed("c")}, "n-b", false},
 		{"a member was promoted by hand", edits{recruits(c, promotedByHand)}, "n-c", true},
 		{"a member cannot replay its WAL", edits{recruits(c, stalled)}, "n-c", true},
 		{"a member with an obstacle is ahead", edits{recruits(c, blocked)}, "n-b", false},

@@ -103,22 +103,25 @@ func (f GroupFacts) explainUnfitCandidate() fsm.Reason {
 	return fsm.Reason{}
 }
 
-// planWALCopy returns the copy of WAL that lets a member win instead of a less fit one with more WAL, or nil. After a
-// failed copy, any other winner is accepted.
+// planWALCopy returns the copy of WAL that lets a member win instead of one with more WAL, or nil. That other member
+// is less fit, or is tagged nofailover and keeps all others from winning. After a failed copy, any other winner is
+// accepted.
 func (f GroupFacts) planWALCopy() *CopyWAL {
 	requested, winner := f.opCandidate(), f.chooseWinner()
 	if f.trustedNode() != "" || f.isFailoverOff() || requested != "" && winner != nil {
 		return nil
 	}
 	for _, to := range f.Ranked {
-		isLessFitAndAhead := func(r Recruit) bool {
-			return compareWAL(r, to) > 0 && fitnessOf(f.State, f.nodeOf(r)) > fitnessOf(f.State, f.nodeOf(to))
+		isWorseAndAhead := func(r Recruit) bool {
+			n := f.nodeOf(r)
+			blocksElection := winner == nil && f.State.EffectiveTags(n).NoFailover && !f.State.IsPassive(n)
+			return compareWAL(r, to) > 0 && (blocksElection || fitnessOf(f.State, n) > fitnessOf(f.State, f.nodeOf(to)))
 		}
 		from, caughtUp := slices.MaxFunc(f.QuorumRecruits, compareWAL), to
 		caughtUp.LSN = from.LSN
 		switch {
 		case requested != "" && to.Node != requested:
-		case !slices.ContainsFunc(f.QuorumRecruits, isLessFitAndAhead):
+		case !slices.ContainsFunc(f.QuorumRecruits, isWorseAndAhead):
 		case to.Timeline != from.Timeline || to.Lineage != from.Lineage:
 		case f.CopyFailures[to.Node] != "" && (winner != nil || requested != ""):
 		case winner == nil || f.compareCandidates(caughtUp, *winner) <= 0:
@@ -149,15 +152,16 @@ var abortUnfitCandidateRule = ClusterRule{
 }
 
 var copyWALRule = ClusterRule{
-	ID: "C324", Name: "copy WAL to a member whose host can serve the data",
-	Why:  "the host of the member with the most WAL lacks a file or a locale, or has another collation version",
+	ID: "C324", Name: "copy WAL to a better candidate",
+	Why:  "the member with the most WAL is tagged nofailover, or its host cannot serve the data",
 	When: func(f GroupFacts) bool { return f.planWALCopy() != nil },
 	Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 		plan := *f.planWALCopy()
-		why := becausef("copying the WAL from %s to %s from %s to %s, whose host can serve the data", plan.To.LSN,
+		why := becausef("copying the WAL from %s to %s from %s to %s, which is the better candidate", plan.To.LSN,
 			plan.From.LSN, f.State.Name(plan.From.Node), f.State.Name(plan.To.Node))
 		if failure := f.CopyFailures[plan.To.Node]; failure != "" {
-			why = becausef("%s; the last attempt failed: %s%s", why, failure, f.hostConsentHint())
+			why = becausef("%s; the last attempt failed: %s%s", why, failure,
+				f.hostConsentHint().Or(f.manualFailoverHint()))
 		}
 		return plan, why
 	},

@@ -1000,12 +1000,17 @@ var clusterExamples = []struct {
 	},
 	{
 		"only a nofailover member has every commit",
-		"C340", election(tag("c", noFailover), recruits(rec("c", 300), rec("b", 200))), "RecruitAll",
+		"C324", election(tag("c", noFailover), recruits(rec("c", 300), rec("b", 200))), "CopyWAL{From:{Node:c",
+	},
+	{
+		"all standbys are tagged nofailover",
+		"C340", election(tag("b", noFailover), tag("c", noFailover), recruits(rec("c", 300), rec("b", 200))),
+		"RecruitAll",
 	},
 	{
 		"a nofailover member is ahead before the mode off takes effect",
-		"C340", election(becomesAsynchronous, tag("c", noFailover), recruits(rec("c", 300), rec("b", 200))),
-		"RecruitAll",
+		"C324", election(becomesAsynchronous, tag("c", noFailover), recruits(rec("c", 300), rec("b", 200))),
+		"CopyWAL",
 	},
 	{
 		"only the last primary has every commit, and it is tagged nofailover",

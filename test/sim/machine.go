@@ -190,7 +190,9 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	for _, o := range w.machines {
 		seeds[o.id] = o.host + ":7400"
 	}
-	p.leader = leader.New(leader.Config{Recruiter: recruiter{p}, Planner: planner{p}, Log: log})
+	p.leader = leader.New(leader.Config{
+		Recruiter: recruiter{p}, CopyWAL: recruiter{p}.CopyWAL, Planner: planner{p}, Log: log,
+	})
 	p.node, err = consensus.Open(consensus.Config{
 		ID: m.id, Name: m.name, Advertise: m.host + ":7400", Dir: m.raftDir(), Seeds: seeds,
 		Mux: mux, Dialer: dialer, RPC: rpc,
@@ -245,7 +247,11 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	onProbe := func(ctx context.Context, _ transport.Peer, req probeRequest) (decide.Probe, error) {
 		return p.probe(ctx, req)
 	}
+	onCopyWAL := func(ctx context.Context, _ transport.Peer, from decide.Recruit) (decide.Recruit, error) {
+		return p.copyWAL(ctx, from)
+	}
 	transport.Register(rpc, "recruit", onRecruit)
+	transport.Register(rpc, "copy-wal", onCopyWAL)
 	transport.Register(rpc, agent.Pledge.Name, onPledge)
 	transport.Register(rpc, agent.RenewReadLease.Name, p.onReadLeaseRequest)
 	transport.Register(rpc, "probe", onProbe)
@@ -420,6 +426,39 @@ func (r recruiter) Recruit(ctx context.Context, to fsm.Node, e fsm.Epoch) (rec d
 	}
 	err = r.p.client.Call(ctx, to.Peer, string(to.ID), "recruit", recruitRequest{e}, &rec)
 	return rec, err
+}
+
+func (r recruiter) CopyWAL(ctx context.Context, to fsm.Node, from decide.Recruit) (rec decide.Recruit, err error) {
+	r.p.gate.pass()
+	defer r.p.gate.pass()
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	if to.ID == r.p.m.id {
+		return r.p.copyWAL(ctx, from)
+	}
+	err = r.p.client.Call(ctx, to.Peer, string(to.ID), "copy-wal", from, &rec)
+	return rec, err
+}
+
+// copyWAL appends the WAL of another member that has answered in the election, and answers again.
+func (p *process) copyWAL(ctx context.Context, from decide.Recruit) (decide.Recruit, error) {
+	p.gate.pass()
+	return p.agent.RecruitAfter(ctx, from.Promise, func(ctx context.Context, _ decide.Recruit) error {
+		w := p.m.w
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		source, server := w.byID(from.Node), p.m.server.proc
+		if !source.isRunning() || !w.net.connects(p.m, source) || source.server.dir == nil || server == nil {
+			return errGone
+		}
+		own, other := p.m.server.dir, source.server.dir.clone()
+		defer server.cond.Broadcast()
+		return server.write(ctx, func() {
+			if other.tl == own.tl && lsn(len(other.wal)) == from.LSN && other.contains(own) {
+				own.append(other.wal[len(own.wal):], nil)
+			}
+		})
+	})
 }
 
 type probeRequest struct {

@@ -50,6 +50,25 @@ func TestTaggedLastPrimaryIsElectedAgain(t *testing.T) {
 	})
 }
 
+// TestWALOfTaggedStandbyIsCopied loses the primary while only a standby with the tag nofailover has the last commits.
+func TestWALOfTaggedStandbyIsCopied(t *testing.T) {
+	runScenario(t, 0, []int{3}, func(s *scenario) string {
+		if why := s.setTags(s.otherStandby(), fsm.Tags{NoFailover: true}); why != "" {
+			return why
+		}
+		s.w.net.Cut(s.primary.pgHost, s.candidate.pgHost)
+		for range 2 { // The second write has begun after the cut.
+			if why := s.awaitWrite(); why != "" {
+				return why
+			}
+		}
+		defer s.powerOffUntilRepair(s.primary)()
+		s.w.net.Drop(s.primary.pgHost, s.candidate.pgHost)
+		s.w.net.HealAll()
+		return s.awaitWriteOn(s.candidate)
+	})
+}
+
 func (s *scenario) setTags(m *machine, tags fsm.Tags) string {
 	s.w.mu.Lock()
 	m.tags = tags
