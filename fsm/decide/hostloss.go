@@ -11,7 +11,7 @@ import (
 type HostLossView struct {
 	GroupView // Its SinceKeepalive must cover the voters. Its fields about elections and probes are not used.
 	Voters    []fsm.NodeID
-	Lags      map[fsm.NodeID]int64 // Lags has the bytes of WAL that each streaming standby has not flushed.
+	Lags      map[fsm.NodeID]int64 // Lags has the bytes of WAL that each standby has not flushed.
 	Lost      fsm.NodeID
 }
 
@@ -52,7 +52,7 @@ func PredictHostLoss(v HostLossView) HostLoss {
 		loss = f.predictElections(v.Lags)
 	}
 	for _, primary := range loss.Primaries {
-		if why := f.explainBlockedCommits(primary); !why.IsZero() {
+		if why := f.explainBlockedCommits(primary, v.Lags); !why.IsZero() {
 			loss.Obstacle, loss.IsUncertain = why, false
 		}
 	}
@@ -93,15 +93,32 @@ func (f GroupFacts) needsNoMajority() bool {
 		f.Group.Failsafe && f.Group.Eligible != nil && !slices.ContainsFunc(f.Members, isMissing)
 }
 
-// explainBlockedCommits says why the commits of a primary would wait for a standby that is missing. The result is zero
-// if they would not.
-func (f GroupFacts) explainBlockedCommits(primary fsm.NodeID) fsm.Reason {
-	standbys := slices.DeleteFunc(f.State.SyncCandidates(f.Group.ID, primary), func(id fsm.NodeID) bool {
-		r := f.State.Nodes[id].Report
-		return !f.isAlive(id) || !r.StreamsIn(f.Group.Epoch) || r.Delay != "" && primary != f.Group.Lease.Holder
-	})
-	if required := f.State.MinStandbys(f.Group, primary); len(standbys) < required {
-		return becausef("commits need %s, and %d would be left", fsm.FormatCount(required, "standby"), len(standbys))
+// explainBlockedCommits says why the commits of a primary would wait for a standby that is missing, unhealthy or far
+// behind. The result is zero if they would not.
+func (f GroupFacts) explainBlockedCommits(primary fsm.NodeID, lags map[fsm.NodeID]int64) fsm.Reason {
+	isSamePrimary, set := primary == f.Group.Lease.Holder, f.Group.Sync.Target()
+	usable, awaited := 0, 0
+	var obstacles fsm.Reason
+	for _, id := range f.State.SyncCandidates(f.Group.ID, primary) {
+		n := f.State.Nodes[id]
+		if !f.isAlive(id) || !n.Report.StreamsIn(f.Group.Epoch) || n.Report.Delay != "" && !isSamePrimary {
+			continue
+		}
+		if isSamePrimary && set.Has(id) { // A standby stays in the set while it makes progress, however slowly.
+			awaited++
+		}
+		switch {
+		case n.Report.IsUnhealthy():
+			obstacles = becausef("%s; %s is unhealthy", obstacles, n.Name)
+		case lags[id]-lags[primary] > maxJoinLag(f.Group):
+			obstacles = becausef("%s; %s is still catching up", obstacles, n.Name)
+		default:
+			usable++
+		}
+	}
+	if required := max(f.State.MinStandbys(f.Group, primary), min(set.K, awaited)); usable < required {
+		return becausef("commits need %s, and %d would be left%s", fsm.FormatCount(required, "standby"), usable,
+			obstacles)
 	}
 	return fsm.Reason{}
 }

@@ -102,7 +102,7 @@ func (f Facts) targetSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 	}
 	for _, s := range f.PG.Senders {
 		n, member := f.State.Nodes[s.Node]
-		keepsUp := s.Streaming && s.Lag <= f.maxJoinLag() && (waits || s.BehindFor < maxJoinDelay)
+		keepsUp := s.Streaming && s.Lag <= maxJoinLag(f.Group) && (waits || s.BehindFor < maxJoinDelay)
 		if member && keepsUp && !target.Has(s.Node) && f.exclusionReason(n).IsZero() {
 			return f.syncSetOf(append([]fsm.NodeID{s.Node}, target.S...)),
 				fsm.ReasonSyncJoin.With(n.Name, s.Lag), true
@@ -284,9 +284,9 @@ func (f Facts) countUsableStandbys(ids []fsm.NodeID) (n int) {
 
 // maxJoinLag returns the most lag, in bytes, with which a standby may join the synchronous standby set. It is at most
 // half the lag at which a standby is removed, so that membership does not flap.
-func (f Facts) maxJoinLag() int64 {
-	if f.Group.SyncLag > 0 {
-		return min(maxSyncLag, f.Group.SyncLag/2)
+func maxJoinLag(g fsm.Group) int64 {
+	if g.SyncLag > 0 {
+		return min(maxSyncLag, g.SyncLag/2)
 	}
 	return maxSyncLag
 }

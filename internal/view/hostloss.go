@@ -44,8 +44,13 @@ func ForecastLoss(st Status, n fsm.Node) LossForecast {
 // predictHostLoss needs the Raft leader's status, because only the leader receives every node's keepalives.
 func predictHostLoss(st Status, g fsm.Group, lost fsm.NodeID) decide.HostLoss {
 	lags := map[fsm.NodeID]int64{}
-	for _, id := range st.State.MemberIDs(g.ID) {
-		lags[id] = st.Lags[id].Flush
+	end := st.State.Nodes[g.Lease.Holder].Report.Replay
+	for _, n := range st.State.Members(g.ID) {
+		if lag, isMeasured := st.Lags[n.ID]; isMeasured {
+			lags[n.ID] = lag.Flush
+		} else if n.ID != g.Lease.Holder { // The primary measures no lag while a standby catches up.
+			lags[n.ID] = int64(end - min(max(n.Report.Receive, n.Report.Replay, n.Report.Flushed.LSN), end))
+		}
 	}
 	return decide.PredictHostLoss(decide.HostLossView{
 		State: st.State, Group: g, SinceKeepalive: st.SinceKeepalive, Voters: st.Raft.Voters(), Lags: lags, Lost: lost,

@@ -18,6 +18,7 @@ func editGroup0(f func(*fsm.Group)) edit {
 // makeCoord3Synchronous gives group 0 two synchronous standbys, and the default minimum of one.
 func makeCoord3Synchronous(st *view.Status) {
 	st.State.Cluster.ActiveProtocol = fsm.Protocol
+	st.Lags = map[fsm.NodeID]lease.Lag{viewtest.Coord2: {}, viewtest.Coord3: {}}
 	st.State.Groups[0].Sync.Sets[0] = fsm.NewSyncSet(1, viewtest.Coord2, viewtest.Coord3)
 	for _, id := range st.State.MemberIDs(0) {
 		viewtest.ChangeNode(st, id, func(n *fsm.Node) {
@@ -32,6 +33,16 @@ func TestForecastLoss(t *testing.T) {
 	tagNoFailover := func(st *view.Status) {
 		viewtest.ChangeNode(st, viewtest.Coord3, func(n *fsm.Node) { n.Tags.NoFailover = true })
 	}
+	refusePromotion := editReport(viewtest.Coord3, func(r *fsm.Report) {
+		r.Conditions.Add(fsm.CannotPromote.With("hook", false, false))
+	})
+	fillDisk := editReport(viewtest.Coord3, func(r *fsm.Report) { r.Conditions.Add(fsm.FaultNoSpace.With()) })
+	coord3Lags := func(st *view.Status) { st.Lags = map[fsm.NodeID]lease.Lag{viewtest.Coord3: {Flush: 4 << 30}} }
+	coord3CatchesUp := func(st *view.Status) {
+		st.Lags = map[fsm.NodeID]lease.Lag{viewtest.Coord2: {}}
+		viewtest.ChangeNode(st, viewtest.Coord1, func(n *fsm.Node) { n.Report.Replay += 4 << 30 })
+	}
+	allowLoneCommits := editGroup0(func(g *fsm.Group) { g.StrictOff = true })
 	asynchronous := editGroup1(func(g *fsm.Group) { g.Mode, g.Sync.Sets = fsm.Off, []fsm.SyncSet{{}} })
 	lagging := func(st *view.Status) { st.Lags = map[fsm.NodeID]lease.Lag{viewtest.Work1: {Flush: 32 << 20}} }
 	for name, tc := range map[string]struct {
@@ -46,8 +57,30 @@ func TestForecastLoss(t *testing.T) {
 			statusWith(makeCoord3Synchronous), viewtest.Coord1, true, "coord-2 or coord-3 would take over in about 4 s",
 		},
 		"the standby with more WAL may not be promoted": {
-			statusWith(makeCoord3Synchronous, tagNoFailover), viewtest.Coord1, false,
+			statusWith(makeCoord3Synchronous, refusePromotion), viewtest.Coord1, false,
 			"coord-2 would take over, but writes could stop: coord-3 may be the only standby with the last commit",
+		},
+		"the WAL of a nofailover standby is copied": {
+			statusWith(makeCoord3Synchronous, tagNoFailover), viewtest.Coord1, true, "coord-2 would take over in",
+		},
+		"the other standby lags": {
+			statusWith(makeCoord3Synchronous, coord3Lags), viewtest.Coord2, false,
+			"commits need 1 standby, and 0 would be left; coord-3 is still catching up",
+		},
+		"the other standby has no measured lag yet": {
+			statusWith(makeCoord3Synchronous, coord3CatchesUp), viewtest.Coord2, false, "coord-3 is still catching up",
+		},
+		"the other standby lags, and stays synchronous": {
+			statusWith(makeCoord3Synchronous, coord3Lags, allowLoneCommits), viewtest.Coord2, false, "catching up",
+		},
+		"the other standby is unhealthy": {
+			statusWith(makeCoord3Synchronous, fillDisk), viewtest.Coord2, false, "coord-3 is unhealthy",
+		},
+		"the new primary's standby lags": {
+			statusWith(makeCoord3Synchronous, coord3Lags), viewtest.Coord1, false, "coord-3 is still catching up",
+		},
+		"the lagging standby itself": {
+			statusWith(makeCoord3Synchronous, coord3Lags), viewtest.Coord3, true, "writes would continue",
 		},
 		"a voter is down": {statusWith(silenceNode(viewtest.Coord2)), viewtest.Work2, false, noMajority},
 		"a voter cannot write its log": {

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/view"
@@ -47,6 +48,42 @@ func TestHostLossIsPredictedWithAnySettings(t *testing.T) {
 			runScenario(t, seed, []int{hosts}, func(s *scenario) string { return s.checkPrediction(absent, lost) },
 				func(w *World) { w.defaultConfig = false })
 		})
+	}
+}
+
+// TestHostLossIsPredictedWhileStandbyCatchesUp loses each host while one standby streams, but is minutes behind.
+func TestHostLossIsPredictedWhileStandbyCatchesUp(t *testing.T) {
+	for lost := range 3 {
+		t.Run(fmt.Sprint("lose ", lost), func(t *testing.T) {
+			runScenario(t, 0, []int{3}, func(s *scenario) string {
+				// A simulated record is small, so the lag that counts as far behind must be small too.
+				limit := fsm.GroupSet{Values: map[string]string{"maximum_lag_on_syncnode": fmt.Sprint(500 * lsnStep)}}
+				if err := s.w.setGroup(s.ctx, s.primary, limit); err != nil {
+					return err.Error()
+				}
+				defer s.leaveBehind(s.otherStandby())()
+				return s.checkPrediction(noHost, lost)
+			})
+		})
+	}
+}
+
+// leaveBehind throttles a standby, and writes WAL that the standby needs five minutes to receive.
+func (s *scenario) leaveBehind(slow *machine) (unthrottle func()) {
+	w := s.w
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	slow.walRate = 10
+	d := s.primary.server.dir
+	for range 3000 {
+		w.lastID++
+		d.wal = append(d.wal, record{id: w.lastID, tl: d.tl})
+	}
+	s.primary.server.proc.cond.Broadcast()
+	return func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		slow.walRate = 0
 	}
 }
 
@@ -101,9 +138,13 @@ func (w *World) readLeaderStatus() (view.Status, bool) {
 	p := w.machines[i].agent
 	st := view.Status{
 		State: p.node.State(), Raft: view.Raft{Leads: true, Suffrage: p.node.Status().Suffrage},
-		SinceKeepalive: map[fsm.NodeID]time.Duration{},
+		SinceKeepalive: map[fsm.NodeID]time.Duration{}, Lags: map[fsm.NodeID]lease.Lag{},
 	}
-	for id := range st.State.Nodes {
+	for id, n := range st.State.Nodes {
+		last, _ := p.lead.Load().LastKeepalive(st.State.Groups[n.Group].Lease.Holder)
+		if lag, isMeasured := last.Lags[id]; isMeasured {
+			st.Lags[id] = lag
+		}
 		if ago, isSeen := p.lead.Load().SinceKeepalive(id); isSeen {
 			st.SinceKeepalive[id] = ago
 		}

@@ -35,27 +35,7 @@ func withDefaultTTL(w *World) {
 
 func TestRebootedStandbyRelievesLaggingOne(t *testing.T) {
 	runScenario(t, 0, []int{3}, func(s *scenario) string {
-		w := s.w
-		w.mu.Lock()
-		var slow *machine
-		for _, m := range w.machines {
-			if m != s.primary && m != s.candidate {
-				slow = m
-			}
-		}
-		slow.walRate = 10
-		d := s.primary.server.dir
-		for range 3000 {
-			w.lastID++
-			d.wal = append(d.wal, record{id: w.lastID, tl: d.tl})
-		}
-		s.primary.server.proc.cond.Broadcast()
-		w.mu.Unlock()
-		defer func() {
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			slow.walRate = 0
-		}()
+		defer s.leaveBehind(s.otherStandby())()
 		if why := s.awaitWrite(); why != "" {
 			return why
 		}

@@ -142,7 +142,7 @@ func TestPagesShowKeyFacts(t *testing.T) { synctest.Test(t, checkKeyFacts) }
 
 func checkKeyFacts(t *testing.T) {
 	for _, x := range [][3]string{
-		{"healthy", "/ui/group/1", "work1-1 or work1-3 would take over in about 4 s"},
+		{"healthy", "/ui/group/1", "work1-1 would take over in about 4 s"},
 		{"healthy", "/ui/failovers", "no writes for 1840 ms"},
 		{"degraded", "/ui/group/1", "no node would take over: only the last primary"},
 		{"no-primary", "/ui/", "/ui/group/1/why"},
