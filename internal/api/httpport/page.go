@@ -3,15 +3,12 @@ package httpport
 import (
 	"context"
 	"crypto/sha256"
-	"crypto/tls"
-	"errors"
 	"fmt"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/api/ui"
 	"matriarch/internal/ops/admin"
-	"matriarch/internal/util/tlspolicy"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
@@ -27,20 +24,6 @@ func (p *Port) mountPage(s admin.Node) {
 	p.api.Mount(p.page)
 }
 
-// loginOnlyTLSConfig returns the TLS configuration for an HTTP port that needs HTTPS only for logins to the web UI. TLS
-// handshakes fail until a user has run 'matriarch ui' for this node, so that unauthenticated clients cannot read the
-// node's certificate. From then on they succeed, also after a restart, because an open page keeps using HTTPS.
-func (p *Port) loginOnlyTLSConfig() *tls.Config {
-	p.isAwaitingFirstLink.Store(!p.Env.Dir.HasIssuedLoginLink())
-	getConfig := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if p.isAwaitingFirstLink.Load() {
-			return nil, errors.New("this node has never issued a login link for the web page")
-		}
-		return p.https.GetConfigForClient(hello)
-	}
-	return tlspolicy.Restrict(&tls.Config{GetConfigForClient: getConfig})
-}
-
 // issueLoginLink returns the URL and a login code with which the caller can log in to this node's web UI.
 func (p *Port) issueLoginLink(
 	ctx context.Context, from transport.Peer, r ui.PageRequest,
@@ -53,12 +36,6 @@ func (p *Port) issueLoginLink(
 	if err != nil {
 		return link, rpc.Refusef("logging in requires HTTPS, but this node has no certificate for HTTPS:"+
 			"\nHINT: choose another node, or set api.cert_file (%v)", err)
-	}
-	if p.isAwaitingFirstLink.Swap(false) {
-		if err := p.Env.Dir.RecordLoginLink(); err != nil { // The page is needed most when a disk is full.
-			p.Env.Log.Warn("could not record that the web page is in use; it needs a new login link after a restart",
-				"error", err)
-		}
 	}
 	code := p.page.IssueLoginCode(ctx, ui.Requester{Node: fsm.NodeID(from.NodeID), IsArbiter: from.IsArbiter}, r)
 	return ui.PageLink{

@@ -1,15 +1,16 @@
 package httpport
 
 import (
+	"crypto/tls"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"matriarch/internal/api/ui"
 	"matriarch/internal/config"
 	"matriarch/internal/local/env"
 	"matriarch/internal/local/statedir"
@@ -18,7 +19,7 @@ import (
 	"matriarch/transport/pki"
 )
 
-func TestHTTPSBeginsWithFirstLinkAndSurvivesRestart(t *testing.T) {
+func TestPageIsServedOverHTTPSFromTheStart(t *testing.T) {
 	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
 	require.NoError(t, err)
 	key, csr, err := pki.NewKeyAndCSR()
@@ -35,17 +36,16 @@ func TestHTTPSBeginsWithFirstLinkAndSurvivesRestart(t *testing.T) {
 
 	p, err := New(e, nil, nil, files, nil)
 	require.NoError(t, err)
-	handshake := p.loginOnlyTLSConfig().GetConfigForClient
-	_, err = handshake(nil)
-	require.Error(t, err, "before the first link")
+	e.Config.API.Listen = "127.0.0.1:0"
+	require.NoError(t, p.Bind())
+	var served sync.WaitGroup
+	defer served.Wait()
+	defer func() { require.NoError(t, p.Close()) }()
+	listener := p.listener
+	served.Go(func() { _ = p.api.Serve(listener) })
 
-	_, err = p.issueLoginLink(t.Context(), transport.Peer{}, ui.PageRequest{By: "root@h1"})
-	require.NoError(t, err)
-	_, err = handshake(nil)
-	require.NoError(t, err, "after the first link")
-
-	p, err = New(e, nil, nil, files, nil)
-	require.NoError(t, err)
-	_, err = p.loginOnlyTLSConfig().GetConfigForClient(nil)
-	require.NoError(t, err, "after a restart")
+	dialer := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true}}
+	conn, err := dialer.DialContext(t.Context(), "tcp", listener.Addr().String())
+	require.NoError(t, err, "an open page needs HTTPS after a restart, without a new login link")
+	require.NoError(t, conn.Close())
 }

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -37,8 +36,6 @@ type Port struct {
 	api   *rest.Server
 	https *tls.Config
 	page  *ui.Server // nil if api.ui is off
-
-	isAwaitingFirstLink atomic.Bool // see loginOnlyTLSConfig
 
 	revocations *revocationFile // nil without api.client_ca_file or certificates.crl_file
 
@@ -73,11 +70,8 @@ func New(
 	cfg := rest.Config{Source: s, Metrics: m, Log: e.Log, Access: access, InterimRole: interimRole}
 	p.https = newTLSConfig(e.Config.API, nodeCert, e.Log)
 	page := e.Config.API.UI != "off"
-	switch {
-	case e.Config.API.HTTPS():
+	if page || e.Config.API.HTTPS() { // A login to the page needs HTTPS.
 		cfg.TLS = p.https
-	case page:
-		cfg.TLS = p.loginOnlyTLSConfig()
 	}
 	p.api = rest.New(cfg)
 	if page {
