@@ -518,6 +518,9 @@ var (
 		session := "the session with process ID " + string(pid) + choose(login, " ("+string(login)+")", "")
 		return choose(pid, session, "a prepared transaction") + " keeps many sessions waiting for locks"
 	})
+	// ReplayedLockQueue means that the head of the queue is the startup process, which holds the primary's locks.
+	ReplayedLockQueue = coded.Declare0(conditionCode("replayed_lock_queue", "lock-queue"),
+		"a transaction on the primary holds an exclusive lock, which keeps many sessions of this standby waiting")
 	ConnectionsLow = coded.Declare1(conditionCode("connections_low", "connections-low"), func(limit arg[int]) string {
 		return fmt.Sprintf("most of the %s connections that max_connections leaves to applications are in use", limit)
 	})

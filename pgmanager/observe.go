@@ -249,7 +249,7 @@ type observedRow struct {
 	flush         fsm.LSN
 	segmentSize   uint64
 	loadedAt      time.Time // when the session last loaded the configuration files
-	lockHolder    *int      // the process that keeps many sessions waiting, or 0 for a prepared transaction
+	lockHolder    *int      // the process that keeps many sessions waiting; 0: a prepared transaction; -1: replay
 }
 
 // openSession opens the monitoring session if necessary, and keeps its statements out of the server's log.
@@ -298,7 +298,11 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 	if err != nil {
 		return o, err
 	}
-	if r.lockHolder != nil {
+	switch {
+	case r.lockHolder == nil:
+	case *r.lockHolder < 0:
+		o.Conditions.Add(fsm.ReplayedLockQueue.With())
+	default:
 		o.Conditions.Add(fsm.LockQueue.With(*r.lockHolder, extractLogin(host.ReadProcessTitle(*r.lockHolder))))
 	}
 	if err := m.fillPosition(&o, r); err != nil {

@@ -77,7 +77,8 @@ SELECT
       FROM (SELECT pid FROM lock_waiters ORDER BY query_start LIMIT 20) oldest),
     indirect AS (
       TABLE direct UNION SELECT i.waiter, d.blocker FROM indirect i JOIN direct d ON d.waiter = i.blocker)
-    SELECT blocker FROM indirect LEFT JOIN activity ON pid = blocker
+    SELECT CASE WHEN backend_type = 'startup' THEN -1 ELSE blocker END FROM indirect LEFT JOIN activity ON pid = blocker
     WHERE blocker NOT IN (SELECT pid FROM lock_waiters) AND coalesce(xact_start < now() - interval '10 s', true)
-    GROUP BY blocker, xact_start HAVING count(DISTINCT waiter) >= 5 ORDER BY xact_start, blocker LIMIT 1) END
+    GROUP BY blocker, backend_type, xact_start HAVING count(DISTINCT waiter) >= 5
+    ORDER BY xact_start, blocker LIMIT 1) END
 FROM pg_control_checkpoint() c, pg_control_recovery() r, pg_control_system() s, pg_control_init() i

@@ -240,21 +240,14 @@ func TestObservationNamesTheHeadOfALockQueue(t *testing.T) {
 	p.SQL("CREATE TABLE public.t (n int)")
 	var waiters sync.WaitGroup
 	defer waiters.Wait()
-	connect := func() *pgx.Conn {
-		c, err := p.Sessions.Connect(t.Context(), func(cfg *pgx.ConnConfig) {
-			cfg.RuntimeParams["application_name"] = "shop"
-		})
-		p.Must(err)
-		return c
-	}
 	startWaiter := func(sql string) {
-		c := connect()
+		c := connectAsApplication(t, p)
 		waiters.Go(func() {
 			defer pgxutil.Close(c)
 			_, _ = c.Exec(t.Context(), sql) // The statement only has to wait.
 		})
 	}
-	holder := connect()
+	holder := connectAsApplication(t, p)
 	defer pgxutil.Close(holder)
 	_, err := holder.Exec(t.Context(), "BEGIN; SELECT pg_advisory_lock(1); TABLE public.t")
 	p.Must(err)
@@ -273,4 +266,43 @@ func TestObservationNamesTheHeadOfALockQueue(t *testing.T) {
 	log, err := os.ReadFile(p.Host.ServerLogFile)
 	p.Must(err)
 	require.Regexp(t, strings.ReplaceAll(login, " ", "@")+` LOG:  process \d+ still waiting for`, string(log))
+}
+
+func TestStartupProcessIsNotNamedAsASession(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE TABLE public.t (n int)")
+	s := pgtest.Clone(t, p, pgtest.Epoch(1))
+	s.Eventually("streams", pgtest.IsStreaming)
+	var waiters sync.WaitGroup
+	defer waiters.Wait()
+	holder := connectAsApplication(t, p)
+	defer func() {
+		_, _ = holder.Exec(t.Context(), "COMMIT") // This ends the waiters.
+		pgxutil.Close(holder)
+	}()
+	_, err := holder.Exec(t.Context(), "BEGIN; LOCK public.t; SELECT pg_switch_wal()")
+	p.Must(err)
+	s.Eventually("has replayed the lock", func(pgmanager.Observation) bool {
+		return pgtest.Value[bool](s, "SELECT EXISTS (SELECT FROM pg_locks WHERE mode = 'AccessExclusiveLock')")
+	})
+	for range 5 {
+		c := connectAsApplication(t, s)
+		waiters.Go(func() {
+			defer pgxutil.Close(c)
+			_, _ = c.Exec(t.Context(), "TABLE public.t") // The statement only has to wait.
+		})
+	}
+	o := s.Eventually("has a queue", func(o pgmanager.Observation) bool {
+		return o.Conditions.Has(fsm.LockQueue, fsm.ReplayedLockQueue)
+	})
+	require.Equal(t, fsm.ReplayedLockQueue.With(), o.Conditions.Find(fsm.LockQueue, fsm.ReplayedLockQueue))
+}
+
+func connectAsApplication(t *testing.T, n *pgtest.Node) *pgx.Conn {
+	t.Helper()
+	c, err := n.Sessions.Connect(t.Context(), func(cfg *pgx.ConnConfig) {
+		cfg.RuntimeParams["application_name"] = "shop"
+	})
+	n.Must(err)
+	return c
 }

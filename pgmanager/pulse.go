@@ -61,5 +61,6 @@ func (m *Monitor) queryIfChanged(ctx context.Context) (Observation, error) {
 // isWaitingForClients reports whether the server has no work in progress whose end the pulse could miss.
 func (o Observation) isWaitingForClients() bool {
 	isFollowing := o.Settled && o.hasAllWAL() && (o.Receiver == nil || o.Receiver.HasMessage)
-	return isFollowing && o.OldestWaitingCommit == "" && !o.isBlocked && !o.Conditions.Has(fsm.LockQueue)
+	hasLockQueue := o.Conditions.Has(fsm.LockQueue, fsm.ReplayedLockQueue)
+	return isFollowing && o.OldestWaitingCommit == "" && !o.isBlocked && !hasLockQueue
 }

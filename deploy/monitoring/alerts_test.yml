@@ -349,6 +349,20 @@ tests:
               runbook: matriarch runbook access-rules
               page: http://b:8008/ui/group/1
       - { eval_time: 12m, alertname: MatriarchAccessRuleInvalid, exp_alerts: [] }
+  - name: commits hang, a lock queue forms, and connections run out
+    interval: 1m
+    input_series:
+      - { series: 'matriarch_problem{scope="c",code="commits-hang",group="0",member="n1"}', values: '1x3 0x3' }
+      - { series: 'matriarch_problem{scope="c",code="lock-queue",group="0",member="n1"}', values: '1x3 0x3' }
+      - { series: 'matriarch_problem{scope="c",code="connections-low",group="0",member="n1"}', values: '1x3 0x3' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{member="n1",alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="MatriarchCommitsHang"}', value: 1 }
+          - { labels: '{alertname="MatriarchLockQueue"}', value: 1 }
+          - { labels: '{alertname="MatriarchConnectionsLow"}', value: 1 }
+      - { expr: 'ALERTS{member="n1"}', eval_time: 5m, exp_samples: [] }
   - name: the CA is reported months before its expiry, and other certificates are not
     interval: 1m
     input_series:

@@ -362,10 +362,11 @@ func (s Settings) Managed() map[string]string {
 		"password_encryption": "scram-sha-256",
 
 		// There is no tcp_user_timeout, because it would also end the session of a client that pauses its reading.
-		"tcp_keepalives_idle":              keepalivesIdle,
-		"tcp_keepalives_interval":          keepalivesInterval,
-		"tcp_keepalives_count":             keepalivesCount,
-		"client_connection_check_interval": "1s",
+		"tcp_keepalives_idle":     keepalivesIdle,
+		"tcp_keepalives_interval": keepalivesInterval,
+		"tcp_keepalives_count":    keepalivesCount,
+		// Each check wakes a session that waits for a lock, and log_lock_waits then repeats its message.
+		"client_connection_check_interval": "10s",
 
 		"log_destination":   "stderr",
 		"logging_collector": "off",
