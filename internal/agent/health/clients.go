@@ -22,8 +22,8 @@ const (
 	idleLoginInterval = time.Minute
 	// clientProbeTimeout is how long the probe of one database may take before it counts as failed.
 	clientProbeTimeout = 4 * time.Second
-	// maxSuccessAge is for how long a successful probe counts as proof.
-	maxSuccessAge = 15 * time.Second
+	// maxSuccessAge is for how long a successful probe counts as proof. The next one may commit slowly.
+	maxSuccessAge = clientProbeInterval + fsm.MaxCommitWait
 	// maxReportedDatabases limits the failing databases in a report, because the cluster state stores it.
 	maxReportedDatabases = 5
 )

@@ -310,8 +310,12 @@ func TestSlowCommitFailsOnlyAfterMaxCommitWait(t *testing.T) {
 			})
 		}
 		f.mustCommit.Store(true)
-		commitIn(8 * time.Second)
-		f.expectSuccessFor(2 * time.Minute)
+		time.Sleep(time.Second) // A fast probe comes first, so the slow one begins a whole interval later.
+		commitIn(9900 * time.Millisecond)
+		for range 1200 {
+			require.Equal(t, fsm.ClientProbe{Epoch: firstEpoch}, f.Result())
+			time.Sleep(100 * time.Millisecond)
+		}
 		commitIn(time.Hour)
 		time.Sleep(2 * time.Minute)
 		require.Equal(t, fsm.ProbeWrite, f.Result().Failure.Step)
