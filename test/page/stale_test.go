@@ -47,18 +47,20 @@ func TestPartitions(t *testing.T) {
 	s := openSite(t, "healthy")
 	s.SetAppearance(375, "light")
 	s.Navigate("/ui/group/1")
+	s.WaitForText("would take over")
 	s.FocusAndType("Switch over", "")
 	const hasFocus = "document.activeElement.innerText == 'Switch over…'"
 	// The observer records the page at the moment at which it becomes late, however slow the machine is.
 	s.Eval(`new MutationObserver(() => {
 		if (document.body.className != 'late') return;
 		window.whenLate ??= [` + hasFocus + `, actions.checkVisibility({visibilityProperty: true}),
-			summary.checkVisibility(), stale.offsetHeight < innerHeight / 5];
+			summary.checkVisibility(), stale.offsetHeight < innerHeight / 5, /would take over/.test(live.innerText)];
 	}).observe(document.body, {attributeFilter: ['class']})`)
 
 	s.hung.Store(true) // The browser is cut off from the node.
 	s.waitUntilLost(t)
-	require.Equal(t, "true,true,false,true", s.Eval("window.whenLate"), "focus, buttons, summary, small banner")
+	require.Equal(t, "true,true,false,true,false", s.Eval("window.whenLate"),
+		"focus, buttons, summary, small banner, prediction")
 	s.CheckAccessibility("partition")
 	s.hung.Store(false)
 	s.WaitUntil("stale.hidden && " + hasFocus)

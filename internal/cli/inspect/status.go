@@ -29,7 +29,7 @@ func statusCommand(f *cmdutil.Factory) *cli.Command {
 		Name: "status", Usage: "show whether clients can write and what to do, or one node", ArgsUsage: "[NODE]",
 		Description: "Without a node: whether clients can write, and each problem with its next step. With a node: " +
 			"what that node reports, and whether it may be stopped.\nExample:\n   matriarch status\n" +
-			"   matriarch status work1-2\n   matriarch status --check work1-2 && reboot",
+			"   matriarch status work1-2\n   matriarch status --check work1-2",
 		Flags: []cli.Flag{
 			cmdutil.ColumnsFlag(groupColumns(view.Cluster{}).Names()),
 			cmdutil.BoolFlag("check",
