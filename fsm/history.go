@@ -28,6 +28,9 @@ const (
 	EventRecovered   EventKind = "recovered"
 	EventSuperseded  EventKind = "superseded"
 	EventTerminated  EventKind = "terminated" // Subject is the database, and Detail describes the transaction.
+	// An outage begins when a primary reports that its clients fail. Fault or Probe has the cause.
+	EventOutageBegun EventKind = "outage_begun"
+	EventOutageEnded EventKind = "outage_ended"
 )
 
 // These events concern replication and settings.
@@ -124,6 +127,9 @@ func (k EventKind) ChangesPrimary() bool {
 	return k.EndsLease() || k == EventGranted || k == EventPromoted || k == EventOpened
 }
 
+// IsOutage reports whether the event is the beginning or the end of an outage.
+func (k EventKind) IsOutage() bool { return k == EventOutageBegun || k == EventOutageEnded }
+
 // RuleClass is the category of a rule in the decision tables of package decide, such as "no_quorum". Other packages
 // check a rule's class instead of its id, so that they do not depend on individual rules.
 type RuleClass string
@@ -146,11 +152,13 @@ type Event struct {
 	Subject string    `json:"subject,omitempty"` // Subject names a user, a backup, a node or parameters.
 	Number  uint64    `json:"number,omitempty"`  // Number is an incarnation or a revision.
 	Time    time.Time `json:"time,omitzero"`     // Time is a scheduled time, a restore target or an expiry.
-	// Duration is the length of a restore test, or the time since the lease holder's last keepalive.
+	// Duration is the length of a restore test or of an outage so far, or the time since the lease holder's last
+	// keepalive.
 	Duration time.Duration `json:"duration,omitempty"`
 	Repo     int           `json:"repo,omitempty"` // Repo is a Repository.ID.
 	Role     Role          `json:"role,omitempty"`
 	Fault    Condition     `json:"fault,omitzero"`
+	Probe    *ProbeFailure `json:"probe,omitempty" since:"4"`
 	Slot     *Slot         `json:"slot,omitempty"`
 	Gap      *WALGap       `json:"gap,omitempty"`
 	Before   Replication   `json:"before,omitzero"`

@@ -30,6 +30,7 @@ func (c Tick) apply(e transition) Result {
 				e.lastChange = e.index
 			}
 			recordHealthChange(e, n, r)
+			recordOutage(e, n, r)
 			recordManualPromotion(e, n, r)
 			recordFirstStandby(e, n, r)
 			updateArchived(e, n, r)

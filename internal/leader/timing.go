@@ -65,6 +65,19 @@ func (change *primaryChange) add(at time.Time, event fsm.Event) {
 	change.steps = append(change.steps, step{at, event})
 }
 
+// findEndOfPause returns when the clients of a finished operation were resumed. It prefers the operation's own
+// measurement, which its result shows. That is too short if the pause has ended early, or the Raft leader has changed.
+func (change *primaryChange) findEndOfPause(now time.Time, op fsm.Operation) time.Time {
+	if len(change.steps) == 0 || change.steps[0].event.Kind != fsm.EventClientsPaused {
+		return now
+	}
+	end := change.steps[0].at.Add(time.Duration(op.PausedMS) * time.Millisecond)
+	if end.Before(change.steps[len(change.steps)-1].at) {
+		return now
+	}
+	return end
+}
+
 // acknowledgesCommits reports whether clients can commit on the group's primary, according to the replicated state.
 func acknowledgesCommits(g fsm.Group) bool {
 	return g.IsOpen() && !g.Lease.Revoked && !g.Op.IsIrreversible() && (g.IsSyncEstablished() || g.Sync.Target().K == 0)
@@ -143,7 +156,7 @@ func (w *stopwatch) addSteps(now time.Time, change *primaryChange, prev, next *f
 	}
 	switch {
 	case was.IsOpen() && was.Op.IsIrreversible() && g.Op == nil && g.LastOp != nil && g.LastOp.Succeeded():
-		change.add(now, fsm.Event{Kind: fsm.EventClientsResumed})
+		change.add(change.findEndOfPause(now, *g.LastOp), fsm.Event{Kind: fsm.EventClientsResumed})
 	case was.IsOpen() && !was.IsSyncEstablished() && g.IsSyncEstablished():
 		change.add(now, fsm.Event{Kind: fsm.EventStandbysAttached})
 	}

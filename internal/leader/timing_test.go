@@ -169,6 +169,16 @@ func TestStopwatch(t *testing.T) {
 	}
 }
 
+func TestSwitchoverHasOneLength(t *testing.T) {
+	began := time.Now()
+	after := func(ms time.Duration) time.Time { return began.Add(ms * time.Millisecond) }
+	var change primaryChange
+	change.add(began, fsm.Event{Kind: fsm.EventClientsPaused})
+	change.add(after(1400), fsm.Event{Kind: fsm.EventOpened})
+	require.Equal(t, after(1597), change.findEndOfPause(after(2057), fsm.Operation{PausedMS: 1597}))
+	require.Equal(t, after(2057), change.findEndOfPause(after(2057), fsm.Operation{PausedMS: 300}), "a partial pause")
+}
+
 func TestProbesDoNotFloodTheDecisions(t *testing.T) {
 	var past []Decision
 	for class := range strings.FieldsSeq(strings.Repeat("held probing ", 80) + "holder_dead") {

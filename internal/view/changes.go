@@ -21,6 +21,9 @@ const (
 	CleanShutdown fsm.OperationKind = "shutdown"
 )
 
+// Outage is the Kind of a Change that describes an outage which a running primary has reported.
+const Outage fsm.OperationKind = "outage"
+
 // Change describes one change of a group's primary, such as a failover or a switchover, as derived from the group's
 // history.
 type Change struct {
@@ -180,6 +183,24 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	return out
 }
 
+// OutagesOf lists the outages that the running primaries of one group have reported, oldest first. Their lengths are
+// lower bounds, because a fault is reported only after it has lasted for some seconds.
+func OutagesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
+	for _, h := range s.History[g] {
+		switch {
+		case h.Kind == fsm.EventOutageBegun:
+			out = append(out, Change{
+				Group: g, At: h.At.Add(-h.Duration), Kind: Outage, Cause: EventText(s, g, h.Event, nil),
+				To: s.Name(h.Node), Epoch: h.Epoch.String(), AtLeast: true, Index: h.Index,
+			})
+		case h.Kind == fsm.EventOutageEnded && len(out) > 0:
+			out[len(out)-1].Done = true
+			out[len(out)-1].GapMS = h.Duration.Milliseconds()
+		}
+	}
+	return out
+}
+
 // isOrderlyStop reports whether a primary released its lease because Matriarch was asked to stop the server,
 // or found it shut down cleanly. The argument r is the recorded reason for the release. A crash is not orderly.
 func isOrderlyStop(r fsm.Reason) bool {
@@ -235,6 +256,10 @@ func (c *Change) applyTiming(s *fsm.State, recorded []fsm.HistoryEntry) {
 		c.AtLeast = c.Timed || steps[len(steps)-1].MS-steps[0].MS >= minLowerBound.Milliseconds()
 	}
 	if !c.Timed && !c.AtLeast {
+		return
+	}
+	if c.AtLeast && steps[len(steps)-1].MS-steps[0].MS < minLowerBound.Milliseconds() {
+		c.Timed = false // The times of the steps would add up to the small number that Gap withholds.
 		return
 	}
 	c.Steps = nil

@@ -158,8 +158,8 @@ func TestOutageOutlastsTheRaftLeader(t *testing.T) {
 	}{
 		"the last leader saw only the end": {38 * time.Second, partial, "at least 41 s", 5},
 		"no leader has measured it":        {38 * time.Second, nil, "at least 41 s", 4},
-		"a small lower bound":              {time.Second, partial, "", 5},
-		"a clock was ahead":                {-time.Minute, partial, "", 5},
+		"a small lower bound":              {time.Second, partial, "", 3},
+		"a clock was ahead":                {-time.Minute, partial, "", 3},
 	} {
 		st := viewtest.Healthy()
 		viewtest.AppendEvent(&st, 1, tc.revokedAgo, fsm.Event{
@@ -173,6 +173,10 @@ func TestOutageOutlastsTheRaftLeader(t *testing.T) {
 		got := changes[len(changes)-1]
 		require.Equal(t, tc.gap, got.Gap(), name)
 		require.Len(t, got.Steps, tc.steps, name)
+		if tc.gap == "" {
+			require.False(t, got.Timed, name)
+			require.Zero(t, got.GapMS, name)
+		}
 		require.Contains(t, got.Cause, "it is silent", name)
 	}
 }

@@ -48,6 +48,7 @@ var eventLabels = map[fsm.EventKind]string{
 	fsm.EventLastLeaderContact: "silent", fsm.EventLeaderElected: "leader", fsm.EventFenced: "fenced",
 	fsm.EventClientsPaused: "paused", fsm.EventClientsResumed: "resumed", fsm.EventRecruiting: "election",
 	fsm.EventElectionWaiting: "waiting", fsm.EventStandbysAttached: "attached", fsm.EventTerminated: "terminated",
+	fsm.EventOutageBegun: "outage", fsm.EventOutageEnded: "outage",
 }
 
 // eventNames holds the names of the events whose label would mean nothing to a DBA.
@@ -205,6 +206,14 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		return fmt.Sprintf("%s is unhealthy: %s", node, e.Fault)
 	case fsm.EventHealthy:
 		return fmt.Sprintf("%s is healthy again; the fault was: %s", node, e.Fault)
+	case fsm.EventOutageBegun:
+		if e.Probe != nil {
+			return fmt.Sprintf("a test client fails on %s: %s", node, wording.ProbeFailure(*e.Probe))
+		}
+		return fmt.Sprintf("commits on %s hang: %s", node, e.Fault)
+	case fsm.EventOutageEnded:
+		return fmt.Sprintf("clients can write on %s again, after %s", node,
+			cmp.Or(Change{AtLeast: true, GapMS: e.Duration.Milliseconds()}.Gap(), "an unknown time"))
 	case fsm.EventRecovered:
 		return fmt.Sprintf("the cluster state was rebuilt (incarnation %d): the former synchronous standbys are "+
 			"unknown", e.Number)

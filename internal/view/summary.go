@@ -273,7 +273,8 @@ func groupList(ids []fsm.GroupID) string {
 
 // lastChange describes the newest event in the history of any group, for the status summary. It skips routine events.
 // These are backups, and a change of the synchronous standbys within a minute after another event, which probably
-// caused that change. The latter is not skipped if the group now has too few synchronous standbys.
+// caused that change. The latter is not skipped if the group now has too few synchronous standbys. Outages are skipped
+// too, because they would hide the failover that has ended them.
 func lastChange(st Status, groups []Group) string {
 	var last fsm.HistoryEntry
 	var group fsm.GroupID
@@ -283,7 +284,7 @@ func lastChange(st Status, groups []Group) string {
 			label := eventLabels[h.Kind]
 			follows := !g.Degraded && label == syncLabel && eventLabels[event.Kind] != syncLabel &&
 				h.At.Sub(event.At) < time.Minute
-			if label != backupLabel && !follows {
+			if label != backupLabel && !h.Kind.IsOutage() && !follows {
 				event = h
 			}
 		}

@@ -102,6 +102,12 @@ func TestModes(t *testing.T) {
 		require.Zero(t, ackedBeyond(trio, tried), "writes were acknowledged by %s alone", p.Name)
 		first.Start()
 		trio.WaitAck()
+		c.WaitState("the history has the outage", func(st view.Status) error {
+			if outages := view.OutagesOf(st.State, 1); len(outages) == 0 || !outages[len(outages)-1].Done {
+				return fmt.Errorf("%+v", outages)
+			}
+			return nil
+		})
 		first.PowerOff()
 		waitList(t, c, p, "group 1 does not commit on one host")
 		setGroupSettings(t, c, 1, "strict=false")

@@ -36,7 +36,8 @@ func waitTimedChange(c *cluster.Cluster, g fsm.GroupID, after fsm.Epoch) (last v
 	c.WaitState("the change of primary has a measured duration", func(st view.Status) error {
 		all := view.ChangesOf(st.State, g)
 		last = all[len(all)-1]
-		if !last.Timed || last.Epoch == after.String() {
+		isTooSmallToShow := last.AtLeast && last.Gap() == ""
+		if !last.Timed && !isTooSmallToShow || last.Epoch == after.String() {
 			return fmt.Errorf("%+v", last)
 		}
 		return nil

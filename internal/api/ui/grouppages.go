@@ -226,7 +226,7 @@ func (p *pageData) fillHistory() {
 		[]link{filter("All groups", "", show)},
 		[]link{
 			filter("All events", group, ""), filter("Changes of primary", group, "changes"),
-			filter("Unplanned", group, string(view.Unplanned)),
+			filter("Unplanned", group, string(view.Unplanned)), filter("Outages", group, string(view.Outage)),
 		},
 		table{Head: []string{"Time", "Group", "Event", "What happened"}},
 	}
@@ -243,7 +243,7 @@ func (p *pageData) fillHistory() {
 			continue
 		}
 		for _, h := range view.History(s, id, nil) {
-			if show == "" {
+			if show == "" || show == string(view.Outage) && h.Kind.IsOutage() {
 				lines = append(lines, line{h.Index, h.At, name, h.Name, h.Text})
 			}
 		}

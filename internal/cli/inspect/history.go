@@ -19,7 +19,7 @@ import (
 func historyCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "history", Usage: "show the changes of primary, or everything that happened",
-		Description: "Shows a line for each change of primary, oldest first. " +
+		Description: "Shows a line for each change of primary and each other outage, oldest first. " +
 			"The last 100 events are retained (with Citus, for each group).\n" +
 			"JSON and YAML output always includes every event.\nExample:\n   matriarch history --all",
 		Flags: []cli.Flag{
@@ -171,10 +171,13 @@ func stepsText(c view.Change) string {
 	return strings.Join(parts, ", ")
 }
 
-func listChanges(s *fsm.State, groups []view.Group) []view.Change {
-	return slices.DeleteFunc(view.Changes(s), func(c view.Change) bool {
-		return !slices.ContainsFunc(groups, func(g view.Group) bool { return g.ID == c.Group })
-	})
+// listChanges returns the groups' changes of primary and their other outages, oldest first.
+func listChanges(s *fsm.State, groups []view.Group) (changes []view.Change) {
+	for _, g := range groups {
+		changes = slices.Concat(changes, view.ChangesOf(s, g.ID), view.OutagesOf(s, g.ID))
+	}
+	slices.SortStableFunc(changes, func(a, b view.Change) int { return cmp.Compare(a.Index, b.Index) })
+	return changes
 }
 
 func renderChanges(w tty.Stream, changes []view.Change, cluster view.Cluster) {
@@ -182,16 +185,22 @@ func renderChanges(w tty.Stream, changes []view.Change, cluster view.Cluster) {
 		w.Linef("The history has no change of primary. 'matriarch history --all' shows every event.")
 		return
 	}
-	last := changes[len(changes)-1]
-	w.Linef("Last change of primary: %s ago%s (%s).\n", render.Age(cluster.At, last.At), cluster.Label(last.Group).In(),
-		last.Origin())
+	outages := slices.DeleteFunc(slices.Clone(changes), func(c view.Change) bool { return c.Kind != view.Outage })
+	others := slices.DeleteFunc(slices.Clone(changes), func(c view.Change) bool { return c.Kind == view.Outage })
+	if len(others) > 0 {
+		last := others[len(others)-1]
+		w.Linef("Last change of primary: %s ago%s (%s).\n", render.Age(cluster.At, last.At),
+			cluster.Label(last.Group).In(), last.Origin())
+	}
 	w.Table(render.ColumnsFor(w, changeColumns, cluster.ShowsGroups).Table(changes...))
 	isLowerBound := func(c view.Change) bool { return c.AtLeast && c.Gap() != "" }
 	if len(w.Columns) == 0 && slices.ContainsFunc(changes, isLowerBound) {
 		w.Linef(`"at least": does not include the time until Matriarch detected the failure.`)
 	}
 	if len(w.Columns) == 0 {
-		renderRemarks(w, "Causes of the last unplanned changes", changes, func(c view.Change) string { return c.Cause })
+		getCause := func(c view.Change) string { return c.Cause }
+		renderRemarks(w, "Causes of the last unplanned changes", others, getCause)
+		renderRemarks(w, "Causes of the last outages", outages, getCause)
 		renderRemarks(w, "Sessions of the proxies", changes, func(c view.Change) string { return c.Sessions })
 	}
 }

@@ -3,7 +3,9 @@ package inspect
 import (
 	"strings"
 	"testing"
+	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/test/harness/clitest"
@@ -25,4 +27,23 @@ func TestStepsShowWhenTheyBeganAndWhyTheyWait(t *testing.T) {
 	}
 	clitest.WantPhrases(t, stepsText(view.Change{Timed: true, Steps: steps}),
 		"election at 692 ms, waiting for a better candidate at 719 ms")
+}
+
+func TestHistoryListsOutageOfRunningPrimary(t *testing.T) {
+	st := viewtest.Healthy()
+	viewtest.AppendEvent(&st, 1, time.Minute, fsm.Event{
+		Kind: fsm.EventOutageBegun, Node: viewtest.Work2, Fault: fsm.CommitsHang.With(false),
+	})
+	viewtest.AppendEvent(&st, 1, 20*time.Second, fsm.Event{
+		Kind: fsm.EventOutageEnded, Node: viewtest.Work2, Duration: 50 * time.Second,
+	})
+	viewtest.AppendEvent(&st, 1, time.Second, fsm.Event{
+		Kind: fsm.EventOutageBegun, Node: viewtest.Work2,
+		Probe: &fsm.ProbeFailure{Database: "shop", Step: fsm.ProbeLogin},
+	})
+	var out strings.Builder
+	cluster := view.NewCluster(st)
+	renderChanges(tty.Of(&out), listChanges(st.State, cluster.Groups), cluster)
+	clitest.WantPhrases(t, out.String(), "in group 1 (unplanned)", "at least 50 s", "ongoing",
+		"commits on work1-2 hang", "could not log in to database shop")
 }

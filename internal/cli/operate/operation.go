@@ -113,12 +113,12 @@ func describeClientPause(s *fsm.State, g fsm.Group, kind fsm.OperationKind, forc
 	}
 	var ms int64
 	for _, c := range view.ChangesOf(s, g.ID) {
-		if c.Kind == kind && c.Timed {
+		if c.Kind == kind {
 			ms = c.GapMS
 		}
 	}
 	if last := g.LastOp; last != nil && last.Kind == kind && last.Succeeded() {
-		ms = max(ms, last.PausedMS)
+		ms = cmp.Or(ms, last.PausedMS) // The history's length comes first, because the web page shows that.
 	}
 	if ms > 0 {
 		text = fmt.Sprintf("Writes paused for about %.2fs in the last %s%s", float64(ms)/1000, kind, s.Label(g.ID).Of())

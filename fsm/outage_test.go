@@ -1,0 +1,75 @@
+package fsm
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func primaryReports(failure ProbeFailure, conditions ...Condition) Tick {
+	r := Report{State: StateRunning, Conditions: conditions, Clients: ClientProbe{Epoch: ep(1), Failure: failure}}
+	return Tick{Reports: map[NodeID]Report{"a": r}}
+}
+
+func listOutageEvents(s *State) (events []Event) {
+	for _, h := range s.History[0] {
+		if h.Kind.IsOutage() {
+			events = append(events, h.Event)
+		}
+	}
+	return events
+}
+
+func openPrimaryWithProtocol(t *testing.T, protocol int) *State {
+	t.Helper()
+	s, _ := applyAll(t, NewState(), withSyncSet...)
+	s.Cluster.ActiveProtocol = protocol
+	return s
+}
+
+func TestOutageOfRunningPrimaryIsRecorded(t *testing.T) {
+	works, noLogin := ProbeFailure{}, ProbeFailure{Database: "shop", Step: ProbeLogin}
+	hang := CommitsHang.With(false)
+	noResult := Tick{Reports: map[NodeID]Report{"a": {State: StateRunning}}}
+	for name, tc := range map[string]struct {
+		ticks []Command
+		begun Event
+		took  time.Duration
+	}{
+		"commits hang": {
+			[]Command{primaryReports(works, hang), primaryReports(noLogin, hang)},
+			Event{Fault: hang, Duration: MaxCommitWait}, 50 * time.Second,
+		},
+		"no standby": {
+			[]Command{primaryReports(works, StandbysAbsent.With())},
+			Event{Fault: StandbysAbsent.With()}, 40 * time.Second,
+		},
+		"logins fail": {[]Command{primaryReports(noLogin), noResult}, Event{Probe: &noLogin}, 40 * time.Second},
+	} {
+		s, _ := applyAll(t, openPrimaryWithProtocol(t, outageProtocol), primaryReports(works))
+		require.Empty(t, listOutageEvents(s), name)
+		s, _ = applyAll(t, s, tc.ticks...)
+		data, err := Encode(primaryReports(works), "end", testTime.Add(40*time.Second))
+		require.NoError(t, err)
+		s, _ = Apply(s, s.Index+1, data)
+		tc.begun.Kind, tc.begun.Node = EventOutageBegun, "a"
+		require.Equal(t, []Event{tc.begun, {Kind: EventOutageEnded, Node: "a", Duration: tc.took}},
+			listOutageEvents(s), name)
+
+		s, _ = applyAll(t, openPrimaryWithProtocol(t, outageProtocol-1), tc.ticks...)
+		require.Empty(t, listOutageEvents(s), "%s: an older node would have a different history", name)
+	}
+}
+
+func TestFlappingFaultKeepsChangesOfPrimaryInHistory(t *testing.T) {
+	s := openPrimaryWithProtocol(t, outageProtocol)
+	before := slices.Clone(s.History[0])
+	for range maxHistory {
+		s, _ = applyAll(t, s, primaryReports(ProbeFailure{Step: ProbeLogin}), primaryReports(ProbeFailure{}))
+	}
+	require.Equal(t, before, s.History[0][:len(before)])
+	require.Len(t, listOutageEvents(s), maxOutageEvents)
+	require.Equal(t, s.Index, s.History[0][len(s.History[0])-1].Index, "the newest outage stays")
+}
