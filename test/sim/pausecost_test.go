@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"reflect"
+	"slices"
 	"testing"
 	"time"
 
@@ -18,27 +19,29 @@ type pauseCost struct {
 	reloads, flushes int
 }
 
-func (c pauseCost) isWithin(limit pauseCost) bool {
-	return c.entries <= limit.entries && c.groupChanges <= limit.groupChanges && c.reloads <= limit.reloads &&
-		c.flushes <= limit.flushes
-}
-
-// TestCostOfAPause limits the work for which the clients of a switchover wait. A simulated candidate often replays so
-// slowly that it must reload as in a failover, so it is enough if one of several switchovers keeps the limits.
+// TestCostOfAPause limits the work for which the clients of each switchover wait. The candidates keep up with their
+// WAL, because one that does not must reload as in a failover.
 func TestCostOfAPause(t *testing.T) {
-	limit := pauseCost{entries: 12, groupChanges: 3, reloads: 1, flushes: 4}
+	const pauses = 8
+	const meanEntries = 12 // The number of reports that fall into a pause varies.
+	isTooHigh := func(c pauseCost) bool { return c.groupChanges > 3 || c.reloads > 1 || c.flushes > 4 }
 	runScenario(t, 1, []int{3}, func(s *scenario) string {
 		var costs []pauseCost
-		for range 8 {
+		entries := 0
+		for range pauses {
 			cost, why := s.measurePause()
-			if why != "" || cost.isWithin(limit) {
-				t.Logf("%+v, after %+v", cost, costs)
+			if why != "" {
 				return why
 			}
 			costs = append(costs, cost)
+			entries += cost.entries
+			_ = sleep(s.ctx, 3*time.Second) // The former primary may be the next candidate.
 		}
-		return fmt.Sprintf("the pauses cost %+v, want at most %+v", costs, limit)
-	})
+		if entries > pauses*meanEntries || slices.ContainsFunc(costs, isTooHigh) {
+			return fmt.Sprintf("the pauses cost too much: %+v", costs)
+		}
+		return ""
+	}, func(w *World) { w.replaysAtOnce = true })
 }
 
 func (s *scenario) measurePause() (cost pauseCost, why string) {

@@ -310,6 +310,9 @@ func (p *proc) flush(ctx context.Context, r *receiver, b batch) error {
 	}
 	err := p.write(p.ctx, func() {
 		d.append(b.recs, b.history)
+		if p.w.replaysAtOnce {
+			p.replayed = len(d.wal)
+		}
 		p.s.isOlderCopy = false // A batch extends to the end of the upstream's WAL.
 		p.s.hasLostWAL, p.s.expectedWAL = false, 0
 	})

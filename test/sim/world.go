@@ -36,6 +36,7 @@ type World struct {
 	zoned             bool // machines have zones, and synchronous_zone_preference is other
 	// Nodes have no tags except a failover priority, and groups use defaultGroupSettings.
 	defaultConfig bool
+	replaysAtOnce bool          // Standbys replay WAL as soon as it arrives.
 	syncCount     int           // synchronous_node_count if defaultConfig is set
 	ttl           time.Duration // the lease TTL; 0 selects the constant ttl
 	// protectionIndex is the index of the newest state that trackProtection has seen.
