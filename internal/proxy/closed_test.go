@@ -11,6 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/stretchr/testify/require"
+
+	"matriarch/test/harness/pgserver"
 )
 
 // connectIdle opens sessions whose parameter my.number is their index, and waits until they count as idle.
@@ -27,9 +29,12 @@ func (l *moveLab) connectIdle(count int) (conns []*pgconn.PgConn) {
 }
 
 // closeIdle begins an operation, and repeats its request to close the idle backends as the Raft leader does.
-func (l *moveLab) closeIdle() {
+func (l *moveLab) closeIdle(candidate *pgserver.Server) {
 	l.beginOperation()
 	request := HoldRequest{Action: OpenSpares, Operation: l.target.Operation, ClosesIdle: true}
+	if candidate != nil {
+		request.CandidateAddr = buildAddress(candidate)
+	}
 	l.server.Eventually("the idle backends are closed", func(context.Context) bool {
 		result, err := l.proxy.Hold(l.t.Context(), request)
 		return err == nil && result.Unfinished == 0
@@ -46,14 +51,14 @@ func (l *moveLab) expectNumbers(conns []*pgconn.PgConn) {
 }
 
 func TestIdleSessionsHaveNoBackendDuringTheShutdown(t *testing.T) {
-	l := startMoveLab(t, "")
+	l, standby := startLabWithStandby(t, "")
 	listening := l.connect("", "LISTEN events")
 	conns := l.connectIdle(minIdleSessions)
 	_, err := conns[1].Prepare(t.Context(), "kept", "SELECT 'prepared'", nil)
 	require.NoError(t, err)
 	l.connectIdle(0)
-	l.closeIdle()
-	l.closeIdle()
+	l.closeIdle(standby)
+	l.closeIdle(standby)
 	l.expect("the backends beside that with an obstacle", l.runAsSuperuser(countBackendsSQL), "1")
 	l.expect("a message before the pause", l.query(conns[0], "SET my.late = 1; SHOW my.number"), "0")
 	l.must(conns[minIdleSessions-1].Close(t.Context()))
@@ -61,7 +66,7 @@ func TestIdleSessionsHaveNoBackendDuringTheShutdown(t *testing.T) {
 	held := l.queryLater(conns[2], "SHOW my.number")
 	l.awaitHeldQuery()
 	l.expect("the backends in the pause", l.runAsSuperuser(countBackendsSQL), "2")
-	l.switchOver()
+	l.switchOverTo(standby)
 	l.expect("a message during the pause", <-held, "2")
 	l.awaitMoves()
 	l.expect("the backends afterwards", l.runAsSuperuser(countBackendsSQL), fmt.Sprint(minIdleSessions-1))
@@ -73,33 +78,92 @@ func TestIdleSessionsHaveNoBackendDuringTheShutdown(t *testing.T) {
 }
 
 func TestRollbackRestoresClosedSessions(t *testing.T) {
-	l := startMoveLab(t, "")
+	l, standby := startLabWithStandby(t, "")
 	conns := l.connectIdle(minIdleSessions)
-	l.closeIdle()
+	l.closeIdle(standby)
 	l.runAsSuperuser("ALTER ROLE app CONNECTION LIMIT 0") // Other clients have taken the connections.
 	l.park()
 	held := l.queryLater(conns[1], "SHOW my.number")
 	l.awaitHeldQuery()
-	l.target.Operation = ""
-	l.set(Primary, l.target)
-	l.server.Eventually("a login is refused", func(context.Context) bool {
-		serverLog, _ := os.ReadFile(filepath.Join(l.server.Dir, "log"))
-		return strings.Contains(string(serverLog), "too many connections")
-	})
-	l.runAsSuperuser("ALTER ROLE app CONNECTION LIMIT -1")
+	l.rollBack()
+	l.freeConnectionsAfterRefusal()
 	l.expect("the held query", <-held, "1")
 	l.server.Eventually("each session has a backend again", func(context.Context) bool {
 		return l.runAsSuperuser(countBackendsSQL) == fmt.Sprint(minIdleSessions)
 	})
 	l.expectNumbers(conns)
+	l.awaitSpares(standby, 0)
+}
+
+func (l *moveLab) freeConnectionsAfterRefusal() {
+	l.server.Eventually("a login is refused", func(context.Context) bool {
+		serverLog, _ := os.ReadFile(filepath.Join(l.server.Dir, "log"))
+		return strings.Contains(string(serverLog), "too many connections")
+	})
+	l.runAsSuperuser("ALTER ROLE app CONNECTION LIMIT -1")
+}
+
+func TestMoveWaitsForAFreeConnection(t *testing.T) {
+	l := startMoveLab(t, "")
+	conn := l.connect("", "SET my.number = 1")
+	l.runAsSuperuser("ALTER ROLE app CONNECTION LIMIT 0") // Other clients take the connections after the restart.
+	l.park()
+	l.switchOver()
+	l.freeConnectionsAfterRefusal()
+	l.expect("the session's parameter", l.query(conn, "SHOW my.number"), "1")
+}
+
+func TestClosedSessionsEndAfterACrashThatTheProxyHasMissed(t *testing.T) {
+	l, standby := startLabWithStandby(t, "")
+	conns := l.connectIdle(minIdleSessions)
+	l.closeIdle(standby)
+	const ended = "SQLSTATE 57P01: The session was idle before a switchover or restart, and could not be restored: " +
+		"its server has been restarted"
+	l.server.Kill()
+	l.server.Start()
+	l.expect("a query on the restarted primary", l.query(conns[0], "SELECT 1"), ended)
+	l.server.Kill()
+	l.server.Must("/usr/bin/touch", filepath.Join(l.server.Data(), "standby.signal"))
+	l.server.Start()
+	l.expect("a query on the demoted primary", l.query(conns[1], "SELECT 1"), ended)
+}
+
+func TestSessionsThatCouldNotReturnKeepTheirBackends(t *testing.T) {
+	standby := pgserver.New(t, labLogin)
+	l := startMoveLab(t, "", standby.IP)
+	kept := map[string]*pgconn.PgConn{
+		"a state that a standby rejects": l.connect("", "SET default_transaction_isolation = serializable"),
+	}
+	for i, change := range []string{"PASSWORD 'new'", "VALID UNTIL '2001-01-01'", "NOLOGIN", "SET work_mem = 100"} {
+		l.runAsSuperuser(fmt.Sprintf("CREATE ROLE r%d LOGIN PASSWORD 'secret'", i))
+		kept[change] = l.connect(fmt.Sprint("user=r", i))
+		l.runAsSuperuser(fmt.Sprintf("ALTER ROLE r%d %s", i, change))
+	}
+	standby.CloneOf(l.server)
+	l.connectIdle(minIdleSessions)
+	l.closeIdle(standby)
+	l.awaitSpares(standby, minIdleSessions+1)
+	l.expect("the backends of the role app", l.runAsSuperuser(countBackendsSQL), "1")
+	require.Zero(t, l.prepareWithoutTime(standby).Unfinished, "after each step has succeeded or failed")
+	l.rollBack()
+	for name, conn := range kept {
+		l.expect(name, l.query(conn, "SELECT pg_backend_pid()"), fmt.Sprint(conn.PID()))
+	}
+}
+
+func TestIdleSessionsKeepTheirBackendsWithoutACandidate(t *testing.T) {
+	l := startMoveLab(t, "")
+	l.connectIdle(minIdleSessions)
+	l.closeIdle(nil)
+	l.expect("the backends", l.runAsSuperuser(countBackendsSQL), fmt.Sprint(minIdleSessions))
 }
 
 func TestFailoverEndsClosedSessions(t *testing.T) {
 	for name, isPaused := range map[string]bool{"before the pause": false, "during the pause": true} {
 		t.Run(name, func(t *testing.T) {
-			l := startMoveLab(t, "")
+			l, standby := startLabWithStandby(t, "")
 			conns := l.connectIdle(minIdleSessions)
-			l.closeIdle()
+			l.closeIdle(standby)
 			if isPaused {
 				l.park()
 			}
@@ -112,8 +176,8 @@ func TestFailoverEndsClosedSessions(t *testing.T) {
 }
 
 func TestFewIdleSessionsKeepTheirBackends(t *testing.T) {
-	l := startMoveLab(t, "")
+	l, standby := startLabWithStandby(t, "")
 	l.connectIdle(2)
-	l.closeIdle()
+	l.closeIdle(standby)
 	l.expect("the backends", l.runAsSuperuser(countBackendsSQL), "2")
 }

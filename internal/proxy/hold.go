@@ -63,7 +63,7 @@ type HoldRequest struct {
 	// Candidate is the node that a switchover will promote. The proxy's own agent looks up CandidateAddr.
 	Candidate     fsm.NodeID `json:"candidate,omitempty"`
 	CandidateAddr string     `json:"candidate_addr,omitempty"`
-	// ClosesIdle makes OpenSpares close the backends of idle sessions.
+	// ClosesIdle makes OpenSpares close the backends of the idle sessions that it has restored on the candidate.
 	ClosesIdle bool `json:"closes_idle,omitempty"`
 
 	server fsm.NodeID // selects one of the group's servers on the port for standbys
@@ -78,8 +78,10 @@ type HoldResult struct {
 	Unlisted  int                `json:"unlisted,omitempty"` // further unmovable sessions, also those that pass through
 	// HeldMS is how long new transactions have waited for the open ones, in milliseconds. It is 0 after a brief wait.
 	HeldMS int64 `json:"held_ms,omitempty"`
-	// Unfinished counts the logins and probes for which OpenSpares had no time.
+	// Unfinished counts the steps that sessions still need after OpenSpares has run out of time.
 	Unfinished int `json:"unfinished,omitempty"`
+	// HasUnread means that there are such steps. Release 0.3.0 sends and reads only this field.
+	HasUnread bool `json:"has_unread,omitempty"`
 }
 
 // Add merges another result into r.
@@ -90,6 +92,7 @@ func (r *HoldResult) Add(other HoldResult) {
 	r.Moving += other.Moving
 	r.HeldMS = max(r.HeldMS, other.HeldMS)
 	r.Unfinished += other.Unfinished
+	r.HasUnread = r.HasUnread || other.HasUnread
 	r.Unlisted += other.Unlisted + len(other.Unmovable) - listed
 	r.Unmovable = append(r.Unmovable, other.Unmovable[:listed]...)
 }
@@ -280,7 +283,8 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 	isOwn := func(h hold) bool { return h.Operation == r.Operation }
 	switch r.Action {
 	case OpenSpares:
-		return HoldResult{Unfinished: l.prepareSessions(ctx, t, r)}, nil
+		unfinished := l.prepareSessions(ctx, t, r)
+		return HoldResult{Unfinished: unfinished, HasUnread: unfinished > 0}, nil
 	case CountBusy:
 		return HoldResult{Busy: l.holds.countLongBusy(t.key())}, nil
 	case Release:
@@ -319,9 +323,9 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 }
 
 // prepareSessions does the work of a move that need not wait for the pause, until ctx ends. The most useful work comes
-// first: the sessions in use log in to the candidate, the states of the idle ones are read, and then these log in too.
-// Without a candidate there are no logins. The spare backends that are left at the end of the operation are closed. The
-// result is HoldResult.Unfinished.
+// first: the sessions in use log in to the candidate, the states of the idle ones are read, and then these are restored
+// on the candidate. Without a candidate there are no logins. The spare backends that are left at the end of the
+// operation are closed. The result is HoldResult.Unfinished.
 func (l *listener) prepareSessions(ctx context.Context, primary Target, r HoldRequest) int {
 	sessions := l.holds.listSessions(primary.key())
 	var inUse, idle []*movableConn
@@ -335,7 +339,7 @@ func (l *listener) prepareSessions(ctx context.Context, primary Target, r HoldRe
 	var calls sync.WaitGroup
 	var unfinished atomic.Int64
 	slots := make(chan struct{}, maxPreparations)
-	startEach := func(sessions []*movableConn, prepare func(*movableConn)) {
+	startEach := func(sessions []*movableConn, prepare func(*movableConn) (isDone bool)) {
 		for _, c := range sessions {
 			slots <- struct{}{}
 			freeSlot := sync.OnceFunc(func() { <-slots })
@@ -343,8 +347,7 @@ func (l *listener) prepareSessions(ctx context.Context, primary Target, r HoldRe
 			calls.Go(func() {
 				defer l.recoverFromPanic()
 				defer freeSlot()
-				prepare(c)
-				if ctx.Err() != nil {
+				if !prepare(c) {
 					unfinished.Add(1)
 				}
 			})
@@ -353,23 +356,24 @@ func (l *listener) prepareSessions(ctx context.Context, primary Target, r HoldRe
 	operation, endOperation := context.WithTimeout(context.WithoutCancel(ctx), maxSpareAge)
 	h := session.NewHold(ctx, primary.Operation, l.holds.customParameters)
 	h.ReadsAhead = true
-	if r.ClosesIdle && len(idle) >= minIdleSessions {
-		h.ClosesUntil = operation
-	}
-	openSpare := func(c *movableConn) { c.session.OpenSpare(ctx, c, r.CandidateAddr) }
-	startEach(inUse, openSpare)
-	startEach(idle, func(c *movableConn) {
-		if c.session.IdleFor() >= minIdleTime { // The client may have returned since.
-			c.session.ReadAhead(h)
-		}
+	closing := session.NewHold(ctx, primary.Operation, l.holds.customParameters)
+	closing.ReadsAhead = true
+	closing.ClosesUntil = operation
+	closesIdle := r.ClosesIdle && len(idle) >= minIdleSessions
+	hasReturned := func(c *movableConn) bool { return c.session.IdleFor() < minIdleTime }
+	startEach(inUse, func(c *movableConn) bool { return c.session.OpenSpare(ctx, c, r.CandidateAddr) })
+	read := func(c *movableConn) bool { return hasReturned(c) || c.session.ReadAhead(h) }
+	startEach(idle, read)
+	startEach(idle, func(c *movableConn) bool { // The first read may still be running.
+		return read(c) && c.session.RestoreOnSpare(ctx, c, r.CandidateAddr) &&
+			(!closesIdle || hasReturned(c) || c.session.CloseBackend(closing))
 	})
-	startEach(idle, openSpare)
 	calls.Wait()
 	go func() {
-		defer endOperation()
 		_, _ = l.balancer.awaitTarget(operation, func(t Target) bool {
 			return t.Group == primary.Group && t.Operation != primary.Operation
 		})
+		endOperation()
 		for _, c := range sessions {
 			c.session.DiscardPreparations()
 		}

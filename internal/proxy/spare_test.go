@@ -2,48 +2,38 @@ package proxy
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"strconv"
 	"syscall"
 	"testing"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/stretchr/testify/require"
 
 	"matriarch/test/harness/pgserver"
 )
 
 func TestSessionsLogInToTheCandidateBeforeThePause(t *testing.T) {
-	standby := pgserver.New(t, labLogin)
-	l := startMoveLab(t, "CREATE TABLE numbers (n int)", standby.IP)
-	standby.CloneOf(l.server)
+	l, standby := startLabWithStandby(t, "CREATE TABLE numbers (n int)")
 	onStandby := standby.Session("postgres").PgConn()
 	const spares = " FROM pg_stat_activity WHERE usename = 'app'"
-	awaitSpares := func(count string) {
-		standby.Eventually("there are "+count+" spare backends", func(context.Context) bool {
-			return l.query(onStandby, "SELECT count(*)"+spares) == count
-		})
-	}
 	kept, unlucky := l.connect("application_name=kept"), l.connect("application_name=unlucky")
 	leaving := l.connect("")
 	l.openSpares(standby)
-	awaitSpares("3")
+	l.awaitSpares(standby, 3)
 	l.must(leaving.Close(t.Context()))
-	awaitSpares("2")
-	l.target.Operation = "" // The switchover is rolled back.
-	l.set(Primary, l.target)
-	awaitSpares("0")
+	l.awaitSpares(standby, 2)
+	l.rollBack()
+	l.awaitSpares(standby, 0)
 
 	l.openSpares(standby)
 	pid := l.query(onStandby, "SELECT pid"+spares+" AND application_name = 'kept'")
 	l.query(onStandby, "SELECT pg_terminate_backend(pid)"+spares+" AND application_name = 'unlucky'")
-	awaitSpares("1")
+	l.awaitSpares(standby, 1)
 	l.query(kept, "SET my.late = 1")
 	l.park()
-	l.stop(syscall.SIGINT)
-	l.expect("the promotion", l.query(onStandby, "SELECT pg_promote()"), "t")
-	l.server, l.target.Addr = standby, buildAddress(standby)
-	l.completeOperation()
-	l.set(Primary, l.target)
+	l.switchOverTo(standby)
 
 	const insert = "INSERT INTO numbers VALUES (1) RETURNING "
 	l.expect("the spare backend", l.query(kept, insert+"pg_backend_pid() || current_setting('my.late')"), pid+"1")
@@ -74,6 +64,85 @@ func TestDatabaseWithLoginTriggerKeepsNoSpareBackend(t *testing.T) {
 	})
 }
 
+func TestSpareBackendGetsWhatHasChangedSinceItsRestore(t *testing.T) {
+	l, standby := startLabWithStandby(t, "")
+	prepare := func(conn *pgconn.PgConn, name, sql string) {
+		_, err := conn.Prepare(t.Context(), name, sql, nil)
+		l.must(err)
+	}
+	execute := func(conn *pgconn.PgConn, name string) string {
+		return describeResult(conn.ExecPrepared(t.Context(), name, nil, nil, nil).Read())
+	}
+	conns := map[string]*pgconn.PgConn{}
+	for _, name := range []string{"unchanged", "new_unnamed", "no_unnamed", "reset"} {
+		conns[name] = l.connect("application_name="+name, "SET work_mem = 100")
+		prepare(conns[name], "named", "SELECT 'named'")
+		prepare(conns[name], "", "SELECT 'first'")
+	}
+	l.connectIdle(0)
+	l.openSpares(standby)
+	const listPIDs = "SELECT array_agg(pid ORDER BY pid) FROM pg_stat_activity WHERE usename = 'app'"
+	spares := l.query(standby.Session("postgres").PgConn(), listPIDs)
+	prepare(conns["new_unnamed"], "", "SELECT 'second'")
+	l.query(conns["no_unnamed"], "SELECT 1")
+	l.query(conns["reset"], "RESET work_mem; DEALLOCATE named")
+	isPreparedEarlySQL := l.buildPreparedEarlySQL()
+	l.park()
+	l.switchOverTo(standby)
+	l.expect("the unchanged unnamed statement", execute(conns["unchanged"], ""), "first")
+	l.expect("the replaced unnamed statement", execute(conns["new_unnamed"], ""), "second")
+	l.expect("the dropped unnamed statement", execute(conns["no_unnamed"], ""), "SQLSTATE 26000")
+	l.expect("the dropped named statement", execute(conns["reset"], "named"), "SQLSTATE 26000")
+	l.expect("the reset parameter", l.query(conns["reset"], "SELECT current_setting('work_mem') = '100kB'"), "f")
+	l.expect("the named statement", execute(conns["new_unnamed"], "named"), "named")
+	l.expect("whether it was prepared before the pause", l.query(conns["new_unnamed"], isPreparedEarlySQL), "t")
+	l.expect("the backends", l.runAsSuperuser(listPIDs), spares)
+}
+
+// buildPreparedEarlySQL returns a query that shows whether a session's statements were prepared before now.
+func (l *moveLab) buildPreparedEarlySQL() string {
+	return "SELECT max(prepare_time) < '" + l.runAsSuperuser("SELECT now()") + "' FROM pg_prepared_statements"
+}
+
+func startLabWithStandby(t *testing.T, setup string) (*moveLab, *pgserver.Server) {
+	standby := pgserver.New(t, labLogin)
+	l := startMoveLab(t, setup, standby.IP)
+	standby.CloneOf(l.server)
+	return l, standby
+}
+
+// switchOverTo completes the operation that park has begun by promoting a standby.
+func (l *moveLab) switchOverTo(standby *pgserver.Server) {
+	l.stop(syscall.SIGINT)
+	l.server, l.target.Addr = standby, buildAddress(standby)
+	l.expect("the promotion", l.runAsSuperuser("SELECT pg_promote()"), "t")
+	l.completeOperation()
+	l.set(Primary, l.target)
+}
+
+func (l *moveLab) rollBack() {
+	l.target.Operation = ""
+	l.set(Primary, l.target)
+}
+
+func (l *moveLab) awaitSpares(standby *pgserver.Server, count int) {
+	conn := standby.Session("postgres").PgConn()
+	standby.Eventually(fmt.Sprintf("there are %d spare backends", count), func(context.Context) bool {
+		return l.query(conn, countBackendsSQL) == strconv.Itoa(count)
+	})
+}
+
+// prepareWithoutTime sends a request that can only count the steps that are left.
+func (l *moveLab) prepareWithoutTime(candidate *pgserver.Server) HoldResult {
+	expired, cancel := context.WithCancel(l.t.Context())
+	cancel()
+	result, err := l.proxy.Hold(expired, HoldRequest{
+		Action: OpenSpares, Operation: l.target.Operation, CandidateAddr: buildAddress(candidate), ClosesIdle: true,
+	})
+	l.must(err)
+	return result
+}
+
 func buildAddress(s *pgserver.Server) string { return net.JoinHostPort(s.IP, strconv.Itoa(s.Port)) }
 
 func (l *moveLab) openSpares(candidate *pgserver.Server) {
@@ -98,7 +167,11 @@ func TestPauseDoesNotProbeSessionsThatStayedIdle(t *testing.T) {
 	result, err := l.proxy.Hold(expired, HoldRequest{Action: OpenSpares, Operation: l.target.Operation})
 	require.NoError(t, err)
 	require.Positive(t, result.Unfinished, "after a request without time")
-	require.Zero(t, l.hold(OpenSpares).Unfinished, "after its repetition")
+	require.True(t, result.HasUnread, "for a Raft leader of release 0.3.0")
+	require.Zero(t, l.hold(OpenSpares), "after its repetition")
+	result, err = l.proxy.Hold(expired, HoldRequest{Action: OpenSpares, Operation: l.target.Operation})
+	require.NoError(t, err)
+	require.Zero(t, result, "after a request without time, and without work")
 	l.query(woken, "SET my.value = 2")
 	const lastActivity = "SELECT state_change FROM pg_stat_activity WHERE application_name = 'idle'"
 	before := l.runAsSuperuser(lastActivity)

@@ -22,6 +22,8 @@ const (
 	// minPreparations is the least progress for which a request to prepare the sessions is repeated. Any role can make
 	// its logins slow, and must not be able to delay a switchover for long.
 	minPreparations = 10
+	// maxHastyRequests limits those requests in a forced operation, and if the proxies do not count their progress.
+	maxHastyRequests = 3
 )
 
 // holdSessions makes all proxies park the sessions of the group's primary. For up to pause_lock_timeout it looks for a
@@ -107,28 +109,35 @@ func listMovingProxies(s *fsm.State, g fsm.Group) []fsm.Node {
 func (pl Planner) prepareSessions(ctx context.Context, s *fsm.State, g fsm.Group, candidate fsm.NodeID) {
 	answered, _ := pl.countBusySessions(ctx, s, g)
 	request := newHoldRequest(g, proxy.OpenSpares)
-	answered = pl.repeatWhileAdvancing(ctx, answered, request) // A request without a candidate only reads.
+	answered = pl.repeatWhileAdvancing(ctx, g, answered, request) // A request without a candidate only reads.
 	if g.Op.Kind == fsm.Switchover {
 		request.Candidate = candidate
-		pl.repeatWhileAdvancing(ctx, answered, request)
+		pl.repeatWhileAdvancing(ctx, g, answered, request)
 	}
 }
 
-// closeIdleBackends makes all proxies close the backends of their idle sessions, whose exits would delay the shutdown.
-func (pl Planner) closeIdleBackends(ctx context.Context, s *fsm.State, g fsm.Group) {
+// closeIdleBackends makes all proxies close the backends of the idle sessions that are restored on the candidate. Their
+// exits would delay the shutdown.
+func (pl Planner) closeIdleBackends(ctx context.Context, s *fsm.State, g fsm.Group, candidate fsm.NodeID) {
 	answered, _ := pl.countBusySessions(ctx, s, g)
 	request := newHoldRequest(g, proxy.OpenSpares)
+	request.Candidate = candidate
 	request.ClosesIdle = true
-	pl.repeatWhileAdvancing(ctx, answered, request)
+	pl.repeatWhileAdvancing(ctx, g, answered, request)
 }
 
 // repeatWhileAdvancing sends a request until the proxies have finished its work, or make too little progress. It
 // returns the nodes that have answered.
-func (pl Planner) repeatWhileAdvancing(ctx context.Context, nodes []fsm.Node, request proxy.HoldRequest) []fsm.Node {
-	for before := math.MaxInt; ; {
+func (pl Planner) repeatWhileAdvancing(
+	ctx context.Context, g fsm.Group, nodes []fsm.Node, request proxy.HoldRequest,
+) []fsm.Node {
+	for sent, before := 1, math.MaxInt; ; sent++ {
 		var result proxy.HoldResult
 		nodes, result = pl.askProxies(ctx, nodes, request)
-		if result.Unfinished == 0 || before-result.Unfinished < minPreparations {
+		isCounted := result.Unfinished > 0 // A proxy of release 0.3.0 does not count.
+		isStalled := isCounted && before-result.Unfinished < minPreparations
+		isLimited := g.Op.Force || !isCounted
+		if !result.HasUnread || isStalled || isLimited && sent >= maxHastyRequests {
 			return nodes
 		}
 		before = result.Unfinished

@@ -18,11 +18,22 @@ import (
 
 func TestSessionsArePreparedWhileThatAdvances(t *testing.T) {
 	const sessions = 1000
-	for perRequest, requests := range map[int]int{sessions: 1, 100: 10, minPreparations - 1: 2, 0: 2} {
+	for _, c := range []struct {
+		perRequest, requests   int
+		isForced, isOldRelease bool
+	}{
+		{perRequest: sessions, requests: 1},
+		{perRequest: 100, requests: 10},
+		{perRequest: minPreparations - 1, requests: 2},
+		{perRequest: 0, requests: 2},
+		{perRequest: minPreparations, requests: maxHastyRequests, isForced: true},
+		{perRequest: sessions / 2, requests: 2, isOldRelease: true},
+		{perRequest: 0, requests: maxHastyRequests, isOldRelease: true},
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := viewtest.State()
 			g := s.Groups[0]
-			g.Op = &fsm.Operation{Kind: fsm.Switchover}
+			g.Op = &fsm.Operation{Kind: fsm.Switchover, Force: c.isForced}
 			self := s.Nodes[g.Lease.Holder]
 			self.Proxy = fsm.Proxy{RoutesToCoordinator: true, MovesSessions: true}
 			s.Nodes[self.ID] = self
@@ -31,14 +42,18 @@ func TestSessionsArePreparedWhileThatAdvances(t *testing.T) {
 			done := map[fsm.NodeID]int{}
 			proxy.HoldSessions.Handle(router, func(_ context.Context, r proxy.HoldRequest) (proxy.HoldResult, error) {
 				if r.Action == proxy.OpenSpares {
-					done[r.Candidate] += perRequest
+					done[r.Candidate] += c.perRequest
 					candidates = append(candidates, r.Candidate)
 				}
-				return proxy.HoldResult{Unfinished: sessions - done[r.Candidate]}, nil
+				result := proxy.HoldResult{HasUnread: done[r.Candidate] < sessions}
+				if !c.isOldRelease {
+					result.Unfinished = sessions - done[r.Candidate]
+				}
+				return result, nil
 			})
 			Planner{Env: &env.Env{Router: router}}.prepareSessions(t.Context(), s, g, "candidate")
-			want := append(make([]fsm.NodeID, requests), slices.Repeat([]fsm.NodeID{"candidate"}, requests)...)
-			require.Equal(t, want, candidates, "with %d sessions in each request", perRequest)
+			want := append(make([]fsm.NodeID, c.requests), slices.Repeat([]fsm.NodeID{"candidate"}, c.requests)...)
+			require.Equal(t, want, candidates, "%+v", c)
 		})
 	}
 }

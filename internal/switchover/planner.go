@@ -64,8 +64,8 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 // shortenShutdown does in advance what the primary's shutdown would do while clients wait. It follows the checks,
 // because a refusal would make it useless.
 func (pl Planner) shortenShutdown(ctx context.Context, s *fsm.State, g fsm.Group, to fsm.NodeID) error {
-	if !g.Op.ReplacesFailingPrimary() {
-		pl.closeIdleBackends(ctx, s, g)
+	if g.Op.Kind == fsm.Switchover && !g.Op.ReplacesFailingPrimary() {
+		pl.closeIdleBackends(ctx, s, g, to)
 	}
 	pl.padWAL(ctx, s.Nodes[g.Lease.Holder], s.Nodes[to])
 	if g.Op.Force || g.Op.ReplacesFailingPrimary() {

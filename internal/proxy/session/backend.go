@@ -70,7 +70,10 @@ var setTimeoutsSQL = qualify(`SELECT WHERE @concat(@set_config('lock_timeout', '
 // withTimeouts returns a request that cannot wait long for another session's lock.
 func withTimeouts(r request) request { return append(newQuery(setTimeoutsSQL), r...) }
 
-var closeOwnStatement = &pgproto3.Close{ObjectType: 'S', Name: ownStatement}
+var (
+	closeOwnStatement = &pgproto3.Close{ObjectType: 'S', Name: ownStatement}
+	closeUnnamed      = &pgproto3.Close{ObjectType: 'S'}
+)
 
 // run sends the requests as a pipeline, and returns their responses.
 func (b backend) run(requests ...request) ([]response, error) {

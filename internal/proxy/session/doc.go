@@ -4,7 +4,7 @@
 // A session is idle when the server has answered every request and no transaction is open. A Hold parks an idle
 // session: the client's next message waits, and the proxy reads the session's state from the backend. If the backend
 // then shuts down, the proxy logs in to the next primary, restores the state, and reads it again to compare. In a
-// switchover, that login usually takes place beforehand: see Session.OpenSpare. An idle session can also close its
+// switchover, that login usually takes place beforehand: see prepare.go. An idle session can also close its
 // backend beforehand: see closed.go.
 //
 // Session.Detach parks a session in the same way, but exports its state, from which another proxy resumes it.

@@ -126,24 +126,6 @@ func (s *Session) IdleFor() time.Duration {
 	return time.Since(s.busySince)
 }
 
-// ReadAhead saves the state of an idle session before the operation of h pauses the clients. Unless the client sends a
-// message meanwhile, the pause then need not wait for a probe of this session. ReadAhead returns when h ends, at the
-// latest.
-func (s *Session) ReadAhead(h *Hold) {
-	defer context.AfterFunc(h.Context, func() { s.update(func() {}) })()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.assignedHold != nil || !s.progress.isIdle() || s.isSending || h.Context.Err() != nil {
-		return
-	}
-	s.hold = h
-	s.isHeld.Store(true)
-	s.wake()
-	for s.hold == h && !s.hasEnded && h.Context.Err() == nil {
-		s.changed.Wait()
-	}
-}
-
 // isInSwitchover reports whether the session is held, or was let go because of an obstacle. The caller holds s.mu.
 func (s *Session) isInSwitchover() bool {
 	return s.assignedHold != nil && s.assignedHold.Operation != "" && !s.assignedHold.OnlyPauses
@@ -173,9 +155,8 @@ func (s *Session) parkUntilReleasedOrMoved(ctx context.Context, h *Hold, route R
 		err = s.closeBackend(h, saved)
 	}
 	reason, hasObstacle := errors.AsType[Obstacle](err)
-	if err == nil && h.Operation != "" {
-		saved.operation = h.Operation
-		s.saved.Store(&saved)
+	if h.Operation != "" {
+		s.recordRead(h, saved, err)
 	}
 	if err == nil && h.ClosesUntil != nil {
 		err = s.closeUntilNeeded(ctx, h, saved, route)

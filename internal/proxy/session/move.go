@@ -2,21 +2,28 @@ package session
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"errors"
 	"io"
 	"net"
+	"reflect"
 	"slices"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"matriarch/internal/proxy/login"
 	"matriarch/internal/proxy/wire"
+	"matriarch/internal/util/poll"
 )
 
-// moveTimeout limits the login and the restore of one session.
-const moveTimeout = 20 * time.Second
+const (
+	// moveTimeout limits the login and the restore of one session, and its wait for a free connection.
+	moveTimeout = 20 * time.Second
+	// fullServerInterval is the time between the logins of a session whose server has no free connection.
+	fullServerInterval = 500 * time.Millisecond
+)
 
 // nextBackend is a logged-in backend that is not yet attached to the client.
 type nextBackend struct {
@@ -25,6 +32,7 @@ type nextBackend struct {
 	address   string
 	cancelKey []byte
 	reported  map[string]string // the values of the ParameterStatus messages
+	restored  *state
 }
 
 // openBackend logs in to a server, and waits until the backend is ready for queries.
@@ -42,7 +50,32 @@ func openRestoredBackend(ctx context.Context, route Route, address string, saved
 	if err != nil {
 		return nil, err
 	}
-	return next, next.runOrClose(ctx, saved.restore)
+	return next, next.restore(ctx, saved)
+}
+
+// restore gives the backend a session's state, or closes it. It repeats no work if the backend has that state already.
+func (n *nextBackend) restore(ctx context.Context, wanted state) error {
+	work, discardSQL := wanted.restore, "DISCARD ALL"
+	if n.hasState(&wanted) {
+		// A standby may have resolved the names in the statements before it had replayed the newest definitions.
+		work, discardSQL = wanted.restoreUnnamed, "DISCARD PLANS"
+	}
+	err := n.runOrClose(ctx, func(b backend) error {
+		if n.restored != nil {
+			if _, err := b.query(append(request{closeUnnamed}, newQuery(discardSQL)...)); err != nil {
+				return err
+			}
+		}
+		return work(b)
+	})
+	n.restored = &wanted
+	return err
+}
+
+// hasState reports whether the backend has a state, apart from its unnamed statement. It accepts nil for both.
+func (n *nextBackend) hasState(wanted *state) bool {
+	return n != nil && n.restored != nil && wanted != nil && slices.Equal(n.restored.Settings, wanted.Settings) &&
+		reflect.DeepEqual(n.restored.listNamed(), wanted.listNamed())
 }
 
 // awaitReady waits until a backend that has sent AuthenticationOk is ready for queries.
@@ -82,51 +115,6 @@ func (n *nextBackend) close() {
 	}
 }
 
-// OpenSpare logs in to a switchover's candidate while the session continues, so that the move needs no login. The
-// spare backend stays idle until the session moves or ends, or until DiscardPreparations. If this login fails, the
-// move opens a new backend. An empty address means that there is no candidate.
-func (s *Session) OpenSpare(ctx context.Context, route Route, address string) {
-	s.spareLogin.Lock()
-	defer s.spareLogin.Unlock()
-	s.mu.Lock()
-	isNeeded := address != "" && s.server.Conn != nil && !s.hasEnded && (s.spare == nil || s.spare.address != address)
-	s.mu.Unlock()
-	if !isNeeded {
-		return
-	}
-	spare, err := openBackend(ctx, route, address)
-	if err == nil && spare.runOrClose(ctx, checkAndWarmSpare) == nil {
-		s.swapSpare(spare).close()
-	}
-}
-
-var loginTriggerSQL = qualify("SELECT FROM @pg_event_trigger WHERE evtevent [=] 'login'")
-
-// checkAndWarmSpare makes a new backend load the catalog entries that a restore needs. It fails if the database has a
-// login trigger, which may act differently on a standby.
-func checkAndWarmSpare(b backend) error {
-	if triggers, err := b.query(newQuery(loginTriggerSQL)); err != nil || len(triggers) > 0 {
-		return cmp.Or(err, errors.New("the database has a login trigger"))
-	}
-	_, err := b.query(newQuery(settingsSQL, "role"))
-	return err
-}
-
-// DiscardPreparations waits for a running OpenSpare, closes the spare backend, and discards the saved state.
-func (s *Session) DiscardPreparations() {
-	s.saved.Store(nil)
-	s.spareLogin.Lock()
-	defer s.spareLogin.Unlock()
-	s.swapSpare(nil).close()
-}
-
-func (s *Session) swapSpare(next *nextBackend) (former *nextBackend) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	former, s.spare = s.spare, next
-	return former
-}
-
 // move continues the session on the primary that results from the hold's operation.
 func (s *Session) move(ctx context.Context, h *Hold, saved state, route Route) (err error) {
 	next := s.swapSpare(nil)
@@ -143,13 +131,26 @@ func (s *Session) move(ctx context.Context, h *Hold, saved state, route Route) (
 	if s.isClosed {
 		delay = closedMoveDelay
 	}
-	defer s.acquireMoveSlot(h, delay)()
+	attempt := func(spare *nextBackend, delay time.Duration) error {
+		defer s.acquireMoveSlot(h, delay)()
+		return s.restoreOn(ctx, server, spare, saved, route)
+	}
+	err = attempt(next, delay)
+	for began := time.Now(); awaitFreeConnection(ctx, err, began); {
+		err = attempt(nil, 0)
+	}
+	return err
+}
+
+// restoreOn continues the session on a server. It logs in unless the spare backend, which may be nil, is usable.
+func (s *Session) restoreOn(ctx context.Context, server Server, next *nextBackend, saved state, route Route) error {
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()
 	defer context.AfterFunc(server.Lifetime, cancel)()
-	if next == nil || next.address != server.Address || next.runOrClose(ctx, saved.restore) != nil ||
+	if next == nil || next.address != server.Address || next.restore(ctx, saved) != nil ||
 		!next.hasSeenPromotion(saved) {
 		next.close()
+		var err error
 		next, err = openRestoredBackend(ctx, route, server.Address, saved)
 		if err != nil {
 			return err
@@ -157,6 +158,17 @@ func (s *Session) move(ctx context.Context, h *Hold, saved state, route Route) (
 	}
 	server.Conn = next.conn
 	return s.continueOn(server, next)
+}
+
+// awaitFreeConnection reports whether a login that has failed with err should be repeated, and waits until that is due.
+// Other clients may have taken the connection that the session has had.
+func awaitFreeConnection(ctx context.Context, err error, began time.Time) bool {
+	if refusal, isRefused := errors.AsType[login.Refusal](err); isRefused {
+		err = refusal.AsError()
+	}
+	failure, isFromServer := errors.AsType[*pgconn.PgError](err)
+	return isFromServer && failure.Code == stateTooManyConnections && time.Since(began) < moveTimeout &&
+		poll.Sleep(ctx, fullServerInterval)
 }
 
 // hasSeenPromotion reports whether a spare backend has left hot standby, and is no longer read-only because of the

@@ -85,12 +85,13 @@ type Session struct {
 	isWritingToClient atomic.Bool
 	mayHideWarnings   atomic.Bool
 	saved             atomic.Pointer[state] // from the last probe; nil once the client has sent another message
-	spareLogin        sync.Mutex            // held during a login that runs beside the session
+	spareLogin        sync.Mutex            // held during a login or restore that runs beside the session
 
 	mu                  sync.Mutex
 	changed             *sync.Cond
 	server              Server
 	spare               *nextBackend // see OpenSpare
+	prepared            preparation
 	backendCancelKey    []byte
 	progress            progress
 	busySince           time.Time

@@ -201,12 +201,12 @@ var restoreOrder = map[string]int{"client_encoding": -1, "session_authorization"
 
 // restore gives a new backend the state, and verifies the result.
 func (s state) restore(b backend) error {
-	slices.SortStableFunc(s.Settings, func(a, b setting) int {
+	settings := slices.SortedStableFunc(slices.Values(s.Settings), func(a, b setting) int {
 		return cmp.Compare(restoreOrder[a.Name], restoreOrder[b.Name])
 	})
 	var requests []request
 	wanted, placeholders := map[string]string{}, ""
-	for _, p := range s.Settings {
+	for _, p := range settings {
 		wanted[p.Name] = p.Value
 		switch {
 		case p.Kind == "set":
@@ -249,6 +249,15 @@ func (s state) restore(b backend) error {
 	return s.restoreStatements(b)
 }
 
+// listNamed returns the statements without the unnamed one, which comes last.
+func (s state) listNamed() []statement {
+	return slices.DeleteFunc(append([]statement{}, s.Statements...), func(st statement) bool { return st.Name == "" })
+}
+
+func (s state) restoreUnnamed(b backend) error {
+	return state{Statements: s.Statements[len(s.listNamed()):]}.restoreStatements(b)
+}
+
 func (s state) restoreStatements(b backend) error {
 	var requests []request
 	for _, st := range s.Statements {
@@ -262,7 +271,7 @@ func (s state) restoreStatements(b backend) error {
 			err = cmp.Or(err, s.Statements[i].checkValid(r))
 		case hasSameColumns(r.Columns, before.Columns) && slices.Equal(r.ParameterTypes, before.ParameterTypes):
 		case s.Statements[i].Name == "": // See checkValid.
-			_, closeErr := b.run(request{&pgproto3.Close{ObjectType: 'S'}})
+			_, closeErr := b.run(request{closeUnnamed})
 			err = cmp.Or(err, closeErr)
 		default:
 			return Obstacle("the types of a prepared statement have changed")
