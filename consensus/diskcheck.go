@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/poll"
 )
 
 // A node checks its disk with the first keepalive after this time without a write, so every 2 or 5 s. The leader does
@@ -20,9 +21,22 @@ const (
 // requestDiskCheck starts a check of the disk if the store has not been written for the given time, or if the disk was
 // full. It never blocks.
 func (n *Node) requestDiskCheck(interval time.Duration) {
-	if !n.cfg.Volatile && (n.store.writes.isIdleFor(interval) || n.store.health.isOutOfSpace()) {
+	if !n.cfg.Volatile && n.store.needsCheck(interval) {
 		n.diskCheckDue.Notify()
 	}
+}
+
+func (s *store) needsCheck(interval time.Duration) bool {
+	return s.writes.isIdleFor(interval) || s.health.isOutOfSpace()
+}
+
+// check tests for space and flushes the store. Both count as one write, because either may hang.
+func (s *store) check(scratch *os.File) error {
+	defer s.beginWrite()()
+	s.health.recordSpace(s.checkSpace(scratch))
+	err := s.write(nil)
+	s.health.recordWrite(err, false)
+	return err
 }
 
 // checkDisk flushes the store and tests for space after each request, until ctx ends. An idle cluster appends no
@@ -36,15 +50,17 @@ func (n *Node) checkDisk(ctx context.Context) {
 			return
 		case <-n.diskCheckDue:
 		}
-		n.store.health.recordSpace(checkSpace(scratch))
-		if !n.store.writes.isIdleFor(leaderDiskCheckInterval) {
+		if !n.store.needsCheck(leaderDiskCheckInterval) {
 			continue
 		}
-		err := n.store.StoreLogs(nil)
+		err := n.store.check(scratch)
 		if t := n.term.Load(); t != nil && err != nil {
 			_, _ = t.read(ctx) // A leader steps down when it cannot write an entry.
 		} else if t != nil {
 			t.commitTimes.record(max(n.store.writes.getLastDuration(), time.Millisecond)) // Status shows no less.
+		}
+		if n.store.health.isOutOfSpace() { // Every keepalive now requests a check.
+			poll.Sleep(ctx, leaderDiskCheckInterval)
 		}
 	}
 }

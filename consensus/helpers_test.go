@@ -150,6 +150,12 @@ func (h *harness) open(id fsm.NodeID, addr string) *peer {
 		}
 		return p.store.BoltStore.StoreLogs(logs)
 	}
+	p.store.checkSpace = func(f *os.File) error {
+		if c := p.hang.Load(); c != nil { // A frozen file system blocks every write.
+			<-*c
+		}
+		return checkSpace(f)
+	}
 	return p
 }
 

@@ -51,6 +51,8 @@ type store struct {
 	onWrite func() // Config.OnWrite
 	health  logHealth
 
+	checkSpace func(*os.File) error // tests replace it to simulate a frozen file system
+
 	heldTerm uint64 // the term of a vote whose candidate is not stored yet; only Raft's main goroutine writes it
 	// fatal, once set, receives the error of a failed write of the term or vote. exitOnError then ends Raft's main
 	// goroutine, in which the library would otherwise panic. A node that cannot store its vote must not continue.
@@ -72,7 +74,7 @@ func openStore(dir string) (*store, error) {
 }
 
 func newStore(b *raftboltdb.BoltStore) *store {
-	return &store{BoltStore: b, write: b.StoreLogs, writing: make(chan struct{}, 1)}
+	return &store{BoltStore: b, write: b.StoreLogs, checkSpace: checkSpace, writing: make(chan struct{}, 1)}
 }
 
 // openBolt opens the store, which the caller must have verified: bbolt panics on a damaged file.

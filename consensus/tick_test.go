@@ -773,6 +773,7 @@ func TestIdleLeaderWithHungDiskIsReplaced(t *testing.T) {
 		defer close(hang)
 		l.hang.Store(&hang)
 		h.eventually(7*time.Second, "another leader", func() bool { return rest[0].isLeading() || rest[1].isLeading() })
+		h.eventually(unwritableAfter, "a report", func() bool { return l.LogCondition().Is(fsm.RaftLogHangs) })
 	})
 }
 
