@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/backup"
 	"matriarch/internal/util/jobwatch"
 	"matriarch/internal/util/message"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
@@ -114,8 +115,8 @@ const checkInterval = 5 * time.Second
 // maintainBacklog runs until ctx ends. It marks local WAL files as archived once the group's primary has archived them,
 // so that PostgreSQL can recycle them. It also periodically measures the WAL that still waits for archiving.
 func (a *Archiver) maintainBacklog(ctx context.Context) {
-	t := time.NewTicker(checkInterval)
-	defer t.Stop()
+	due := time.NewTimer(poll.UntilMultiple(checkInterval))
+	defer due.Stop()
 	var last fsm.Archived
 	for {
 		changed := a.nextChange()
@@ -129,8 +130,10 @@ func (a *Archiver) maintainBacklog(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-changed:
-		case <-t.C:
+		case <-due.C:
+			a.NotifyStateChanged() // A file's verdict also depends on the local state and on the configuration file.
 			a.measureBacklog()
+			due.Reset(poll.UntilMultiple(checkInterval))
 		}
 	}
 }
@@ -230,7 +233,7 @@ func (a *Archiver) decideFile(
 	verdict, rule = decide.ArchiveVerdict(decide.ArchiveView{
 		State: s, Self: a.cfg.Self, File: f, Enabled: store != nil, CanCompare: canFetch,
 		Lineage: func() map[fsm.Timeline]fsm.Epoch {
-			local, _ := a.cfg.Local() // Without a lineage, the file waits for a primary.
+			local, _ := a.cfg.Local() // After an error the file waits, and maintainBacklog causes a retry.
 			return local.Lineage
 		},
 	})
@@ -238,7 +241,7 @@ func (a *Archiver) decideFile(
 }
 
 // contextWhile returns a context that is cancelled once isWanted returns false. isWanted is called at the start and
-// after each change of the replicated state.
+// after each call of NotifyStateChanged.
 func (a *Archiver) contextWhile(ctx context.Context, isWanted func() bool) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {

@@ -223,6 +223,30 @@ func TestStandbyWaitsUntilPrimaryHasArchived(t *testing.T) {
 	})
 }
 
+func TestWaitingFileIsRetriedWithoutAChangeOfTheState(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newFixture(t, "b")
+		r.store.push = func(context.Context, string) error { return nil }
+		r.state.Load().Nodes["b"] = fsm.Node{ID: "b", Report: fsm.Report{
+			Conditions: fsm.Conditions{{Code: fsm.FaultDiskFull.Code()}},
+		}}
+		r.changeGroup(func(g *fsm.Group) { g.Lease = fsm.Lease{} })
+		var isReadable atomic.Bool
+		r.cfg.Local = func() (host.LocalState, error) {
+			if !isReadable.Load() {
+				return host.LocalState{}, errors.New("too many open files")
+			}
+			return host.LocalState{Lineage: map[fsm.Timeline]fsm.Epoch{2: ep(1)}}, nil
+		}
+		go r.maintainBacklog(t.Context())
+		got := r.startPush(t.Context(), name(2, 4))
+		r.wantNoResponse(got)
+		isReadable.Store(true)
+		time.Sleep(checkInterval)
+		r.wantCode(got, 0)
+	})
+}
+
 // TestPromotedStandbyUploadsPendingWAL checks that a new primary uploads the WAL that the old primary had not archived.
 func TestPromotedStandbyUploadsPendingWAL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
