@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"matriarch/fsm"
 	"matriarch/internal/proxy/access"
 	"matriarch/internal/proxy/login"
 	"matriarch/internal/proxy/session"
@@ -155,7 +156,6 @@ func (c *movableConn) relay(server *login.Server, canMove bool) error {
 	status := c.session.Status()
 	if status.LoginFailure != nil {
 		c.logRefusal(status.LoginFailure)
-		c.requestProbe(c.assigned)
 	}
 	if status.HasFailedToMove {
 		c.l.holds.recordEnded(c.assigned.Group, UnmovableSession{c.describe(status), string(status.Obstacle)})
@@ -172,7 +172,10 @@ func (c *movableConn) relay(server *login.Server, canMove bool) error {
 func (c *movableConn) describeServer() session.Server {
 	t := c.assigned.Target
 	agent := newAgent(c.l.source, t, c.startup.database)
-	return session.Server{Address: t.Addr, Lifetime: c.assigned.ctx, Agent: agent, HasWorkers: t.HasWorkers}
+	return session.Server{
+		Address: t.Addr, Lifetime: c.assigned.ctx, Agent: agent, HasWorkers: t.HasWorkers,
+		OnFaultSign: func() { c.l.requestProbe(t.Node, c.startup.database) },
+	}
 }
 
 // tryServer sends the startup packet to a server. If the server's sessions are held, it first waits for the outcome.
@@ -193,6 +196,7 @@ func (c *movableConn) tryServer(s *assignment, waitDeadline time.Time) (server *
 	if c.l.source.Stopping(ctx, s.Target) {
 		return nil, errStopping
 	}
+	defer c.watchLogin(s.Node).Stop()
 	server, err = c.startLogin(ctx, s.Addr)
 	if refusal, isRefused := errors.AsType[login.Refusal](err); isRefused && !s.isTemporary(refusal.AsError().Code) {
 		err = fmt.Errorf("%w: %w", errClient, err)
@@ -254,6 +258,7 @@ func (c *movableConn) startLogin(ctx context.Context, address string) (*login.Se
 
 // logIn authenticates the client. The server limits its duration: it hangs up after its authentication_timeout.
 func (c *movableConn) logIn(server *login.Server) (err error) {
+	defer c.watchLogin(c.assigned.Node).Stop()
 	ctx, cancel := context.WithCancel(c.assigned.ctx)
 	defer cancel()
 	go func() {
@@ -278,6 +283,12 @@ func (c *movableConn) logIn(server *login.Server) (err error) {
 	}
 	c.credential, err = client.LogIn(server)
 	return err
+}
+
+// watchLogin requests a probe of a server unless the timer is stopped soon. PostgreSQL sends AuthenticationOk only with
+// its first ReadyForQuery, so a backend that hangs at its start seems to hang in the authentication.
+func (c *movableConn) watchLogin(server fsm.NodeID) *time.Timer {
+	return time.AfterFunc(session.SlowLogin, func() { c.l.requestProbe(server, c.startup.database) })
 }
 
 // reportLoginFailure sends the client PostgreSQL's own error if there is one, and returns err.

@@ -31,3 +31,22 @@ func TestServerLimitsLogin(t *testing.T) {
 	require.NotEmpty(t, got)
 	require.EqualValues(t, 'R', got[0])
 }
+
+func TestSlowLoginsAndErrorsRequestProbes(t *testing.T) {
+	l := startMoveLab(t, "")
+	conn := l.connect("")
+	before := l.probeRequests.Load()
+	_, err := conn.Exec(t.Context(), "SELECT 1").ReadAll()
+	require.NoError(t, err)
+	require.Equal(t, before, l.probeRequests.Load())
+	_, err = conn.Exec(t.Context(), "SET statement_timeout = 10; SELECT pg_sleep(60)").ReadAll()
+	require.Error(t, err)
+	require.Equal(t, before+1, l.probeRequests.Load())
+
+	l.runAsSuperuser("CREATE ROLE trusted LOGIN; CREATE ROLE legacy LOGIN PASSWORD 'secret'")
+	for _, user := range []string{"trusted", "app", "legacy"} { // Each method waits in another step.
+		before = l.probeRequests.Load()
+		l.connect("post_auth_delay=2 user=" + user)
+		require.Greater(t, l.probeRequests.Load(), before, user)
+	}
+}

@@ -39,6 +39,7 @@ type moveLab struct {
 	isStopping    atomic.Bool
 	agentFault    atomic.Pointer[session.Answer] // replaces every answer of the agent
 	questions     atomic.Int32
+	probeRequests atomic.Int32
 	missesCommits atomic.Bool // The agent answers as if each commit began only after the question.
 }
 
@@ -97,6 +98,7 @@ func startLabOfKind(t *testing.T, kind Kind, setup string, standbyIPs ...string)
 			Kind: kind, Addr: "127.0.0.1:0", MovesSessions: true, WaitLimit: time.Minute,
 			StartupTimeout: time.Minute, ConnectTimeout: time.Minute, CustomParameters: []string{"my.listed"},
 		}},
+		RequestProbe: func(fsm.NodeID, string) { l.probeRequests.Add(1) },
 	})
 	l.must(err)
 	ended := make(chan error)

@@ -83,6 +83,17 @@ func ListChildren(parent int) (children []Process, err error) {
 	return children, err
 }
 
+// ListChildIDs returns the process IDs of a single-threaded process's children. Unlike ListChildren it reads only one
+// file, but it may omit a child while another one exits. It accesses no disk.
+func ListChildIDs(parent int) (children []int, err error) {
+	list, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", parent))
+	for field := range strings.FieldsSeq(string(list)) {
+		pid, _ := strconv.Atoi(field)
+		children = append(children, pid)
+	}
+	return children, err
+}
+
 // CountWrittenBytes returns how many bytes one of PostgreSQL's processes has written, or 0 if that is unknown.
 func (h *Host) CountWrittenBytes(pid int) int64 {
 	_, written := h.readIOCounters(pid)

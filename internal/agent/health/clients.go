@@ -18,8 +18,9 @@ import (
 const (
 	// clientProbeInterval is the time between the starts of two successful rounds.
 	clientProbeInterval = 6 * time.Second
-	// idleLoginInterval is the time between two logins of either probe while nothing suggests a fault.
-	idleLoginInterval = time.Minute
+	// idleLoginInterval is the time between two logins while nothing suggests a fault. With two timeouts, a fault
+	// without any sign is reported within a minute.
+	idleLoginInterval = 8 * clientProbeInterval
 	// clientProbeTimeout is how long the probe of one database may take before it counts as failed.
 	clientProbeTimeout = 4 * time.Second
 	// maxSuccessAge is for how long a successful probe counts as proof. The next one may commit slowly.

@@ -170,6 +170,23 @@ func TestFaultThatAClientHasMetShowsInTime(t *testing.T) {
 	})
 }
 
+// TestHangWithoutASignShowsWithinAMinute begins each fault just after a login, which is the worst moment.
+func TestHangWithoutASignShowsWithinAMinute(t *testing.T) {
+	for _, count := range []int{1, 300} {
+		withClientProber(t, func(f *clientFixture) {
+			f.signs.Store("calm")
+			f.setDatabases(count)
+			f.expectAfter(time.Hour, probeSuccess)
+			for before := f.probes.Load(); f.probes.Load() == before; {
+				f.expectAfter(time.Second, probeSuccess)
+			}
+			f.hangIn(func(string) bool { return true })
+			time.Sleep(time.Minute - 2*time.Second) // The report needs the rest.
+			require.NotZero(t, f.Result().Failure, "%d databases", count)
+		})
+	}
+}
+
 // TestFaultOfAllDatabasesShowsInTime begins each fault just after a success, which is the worst moment.
 func TestFaultOfAllDatabasesShowsInTime(t *testing.T) {
 	for _, count := range []int{1, 2, 300} {

@@ -21,6 +21,8 @@ const (
 	// calmProbeInterval is the time between two requested test sessions while the server seems ready. A new session
 	// costs ten milliseconds of CPU time, and the other checks far less.
 	calmProbeInterval = 10 * time.Second
+	// idleProbeInterval is the time between two test sessions while nothing suggests a fault.
+	idleProbeInterval = time.Minute
 	// recheckInterval applies while the latest results contradict the reported health.
 	recheckInterval = 500 * time.Millisecond
 	// maxProbes limits the probes that may hang at once. A probe that hangs is not canceled: its backend would stay
@@ -163,7 +165,7 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 		}
 	}
 	mayHang := c.CommitsMayHang()
-	interval := idleLoginInterval
+	interval := idleProbeInterval
 	if c.isProbeRequested.Load() {
 		interval = calmProbeInterval
 	}

@@ -204,7 +204,7 @@ func TestWALIsWrittenOnlyIfCommitsMayHang(t *testing.T) {
 func TestCalmServerGetsFewSessionsButIsWatchedAsClosely(t *testing.T) {
 	withChecker(t, true, func(f *fixture) {
 		f.seemsReady.Store(true)
-		time.Sleep(10*idleLoginInterval + time.Millisecond)
+		time.Sleep(10*idleProbeInterval + time.Millisecond)
 		require.EqualValues(t, 11, f.probes.Load())
 		for range 10 * calmProbeInterval / time.Second {
 			f.RequestProbe()

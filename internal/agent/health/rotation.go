@@ -106,7 +106,8 @@ func (r *rotation) needsLogin(ctx context.Context, isRequested bool) bool {
 		r.prober.OnFaultSign()
 	}
 	r.signs = signs
-	return r.loginsLeft > 0 || len(r.faults) > 0 || time.Since(r.loggedInAt) >= idleLoginInterval
+	isDue := time.Since(r.loggedInAt).Round(clientProbeInterval) >= idleLoginInterval
+	return r.loginsLeft > 0 || len(r.faults) > 0 || isDue
 }
 
 // chooseNext returns the next database. It skips those that are known to fail, unless none works.

@@ -42,6 +42,8 @@ type Server struct {
 	Lifetime   context.Context
 	Agent      Agent
 	HasWorkers bool // Citus may commit on other groups too.
+	// OnFaultSign is called after each error of the server, and for a slow login. It may be nil, and must not block.
+	OnFaultSign func()
 }
 
 // Route connects a session to the primaries of one group.
@@ -147,6 +149,7 @@ func (s *Session) Run(ctx context.Context, first Server, route Route) (err error
 	s.toClient = bufio.NewWriterSize(clientWriter{s}, bufferSize)
 	s.toServer = bufio.NewWriterSize(nil, bufferSize)
 	s.useServer(first)
+	defer time.AfterFunc(SlowLogin, s.reportUnfinishedLogin).Stop()
 	var panicked any
 	var forwarding sync.WaitGroup
 	forwarding.Go(func() {
@@ -179,6 +182,25 @@ func (s *Session) Run(ctx context.Context, first Server, route Route) (err error
 	s.recordMoveFailure(err)
 	s.sendFinalError(err)
 	return err
+}
+
+// SlowLogin is the duration from which a step of a login suggests a fault.
+const SlowLogin = 500 * time.Millisecond
+
+// reportUnfinishedLogin reports a sign of a fault unless the server has completed the login.
+func (s *Session) reportUnfinishedLogin() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.progress.answered == 0 {
+		s.reportFaultSign()
+	}
+}
+
+// reportFaultSign calls Server.OnFaultSign. The caller holds s.mu.
+func (s *Session) reportFaultSign() {
+	if s.server.OnFaultSign != nil {
+		s.server.OnFaultSign()
+	}
 }
 
 // useServer makes the session use a connection, and closes the former one. The client's goroutine must be waiting.
@@ -324,6 +346,7 @@ func (s *Session) recordResponse(m wire.Message) error {
 		if failure.Code == stateAdminShutdown && failure.SeverityUnlocalized == "FATAL" && s.isInSwitchover() {
 			return failure
 		}
+		s.reportFaultSign() // The server's statistics may show the failed transaction only after 10 s.
 		s.mustOmitFinalError = failure.SeverityUnlocalized == "FATAL"
 		if s.lastReadyAt.IsZero() {
 			s.loginFailure = failure
