@@ -86,7 +86,7 @@ func (a Account) Environment() []string {
 	}
 }
 
-// Do runs f with the account's file permissions. The function runs on its own thread, whose file system UID and GID are
+// Do runs f with the account's file permissions. The function has a thread to itself, whose file system UID and GID are
 // the account's. Other threads are not affected, and the account cannot signal or trace the thread. The function must
 // not start a process or a goroutine, because those would not have the account's identity.
 func (a Account) Do(f func() error) error {
@@ -95,6 +95,8 @@ func (a Account) Do(f func() error) error {
 		return f()
 	case a.UID == 0:
 		return WithOwnRights(f)
+	case confined.Load() != nil && a.UID != nobody && readID(syscall.SYS_SETFSUID) == nobody:
+		return a.doOnThisThread(f)
 	}
 	done := make(chan error, 1)
 	go func() {
@@ -115,6 +117,22 @@ func (a Account) Do(f func() error) error {
 		}
 	}()
 	return <-done
+}
+
+// doOnThisThread implements Do in a confined process, unless the caller is itself within Do or WithOwnRights. Another
+// goroutine would wake an idle thread, which costs more than most calls of f.
+func (a Account) doOnThisThread(f func() error) error {
+	runtime.LockOSThread()
+	defer func() {
+		if err := setFileIdentity(nobody, nobody, nil); err != nil { // The caller must not keep the account's rights.
+			panic(fmt.Errorf("could not drop the file permissions of uid %d: %w", a.UID, err))
+		}
+		runtime.UnlockOSThread()
+	}()
+	if err := setFileIdentity(a.UID, a.GID, a.Groups); err != nil {
+		return fmt.Errorf("could not switch to the file permissions of uid %d: %w", a.UID, err)
+	}
+	return f()
 }
 
 // saveIdentity returns a function that restores the calling thread's file system identity to that of the process's
@@ -152,11 +170,17 @@ func setGroups(groups []uint32) error {
 }
 
 // setID calls setfsuid or setfsgid. These system calls never report a failure: they always return the previous ID.
-// setID therefore reads the current ID back with a second call, which passes an invalid ID and so changes nothing.
+// setID therefore reads the current ID back.
 func setID(call uintptr, id uint32) error {
 	_, _, _ = syscall.RawSyscall(call, uintptr(id), 0, 0)
-	if now, _, _ := syscall.RawSyscall(call, ^uintptr(0), 0, 0); uint32(now) != id {
+	if readID(call) != id {
 		return syscall.EPERM
 	}
 	return nil
+}
+
+// readID returns the ID that setfsuid or setfsgid would change. It passes an invalid ID, and so changes nothing.
+func readID(call uintptr) uint32 {
+	id, _, _ := syscall.RawSyscall(call, ^uintptr(0), 0, 0)
+	return uint32(id)
 }

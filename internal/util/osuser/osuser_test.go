@@ -282,6 +282,13 @@ func reportConfinedAccess(dir string) {
 	}
 	all.Wait()
 	check("the account reads its own", true, testUser.Do(read(in("user", "file"))))
+	check("the caller reads the account's file afterwards", false, read(in("user", "file"))())
+	after := func(first, second func() error) func() error {
+		return func() error { return errors.Join(first(), second()) }
+	}
+	nested := func() error { return testUser.Do(read(in("user", "file"))) }
+	check("the account reads after a nested call", true, testUser.Do(after(nested, read(in("user", "file")))))
+	check("WithOwnRights reads after a nested call", true, WithOwnRights(after(nested, read(in("own", "file")))))
 	check("the account reads root's", false, testUser.Do(read(in("own", "file"))))
 	check("the account changes an owner", false,
 		testUser.Do(func() error { return os.Lchown(in("user", "file"), 0, 0) }))
