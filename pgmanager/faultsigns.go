@@ -43,7 +43,7 @@ func (p *ClientProbe) ReadFaultSigns(ctx context.Context) (signs string) {
 		return ""
 	}
 	var started []int
-	err = p.sessions.WithQuietConn(ctx, "look for signs of a fault", func(c *pgx.Conn) error {
+	err = p.sessions.WithPeriodicConn(ctx, "look for signs of a fault", func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, faultSignsSQL, p.host.Citus).Scan(&signs, &started)
 	})
 	slices.Sort(started)

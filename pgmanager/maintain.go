@@ -33,7 +33,7 @@ const newestSenderSQL = `SELECT application_name, pid FROM (
 func (s *Server) reserveWALSender(ctx context.Context) error {
 	var application string
 	var pid int
-	err := s.sessions.WithQuietConn(ctx, "count the walsenders", func(c *pgx.Conn) error {
+	err := s.sessions.WithPeriodicConn(ctx, "count the walsenders", func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, newestSenderSQL, pgformat.SlotPrefix, pgformat.RetentionSlot).Scan(&application, &pid)
 	})
 	if errors.Is(err, pgx.ErrNoRows) {
@@ -56,7 +56,7 @@ func (s *Server) reserveWALSender(ctx context.Context) error {
 func (s *Server) Maintain(ctx context.Context, isPrimary bool) (condition fsm.Condition, err error) {
 	changed := false
 	err = errors.Join(settings.RestoreInclude(s.host),
-		s.sessions.WithQuietConn(ctx, "check PostgreSQL's parameters", func(c *pgx.Conn) error {
+		s.sessions.WithPeriodicConn(ctx, "check PostgreSQL's parameters", func(c *pgx.Conn) error {
 			condition = s.checkSocket(ctx, c)
 			removed, err := s.applier.ResetAlterSystem(ctx, c)
 			changed = len(removed) > 0

@@ -70,6 +70,8 @@ type Config struct {
 	// OnRound is called in every iteration of the agent's main loop. That is at least every two seconds, unless the
 	// loop hangs.
 	OnRound func()
+	// SetLead receives how long before each full second an idle agent observes its server. It may be nil.
+	SetLead func(time.Duration)
 	// ReadActivity returns the signs that a slow health check makes progress. The agent adds the WAL position.
 	ReadActivity func() fsm.ServerActivity
 	// IsAwaitingClients reports whether a postmaster is idle, and would accept a connection at once.

@@ -66,6 +66,9 @@ func (a *Agent) loop(ctx context.Context) error {
 			return ErrRemoved
 		}
 		a.act(ctx, view, plan)
+		if a.cfg.SetLead != nil {
+			a.cfg.SetLead(observationLead(view))
+		}
 		wait := nextRoundIn(view, plan, lastLSN)
 		lastLSN = view.PG.LSN
 		select {

@@ -430,8 +430,8 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		AwaitReadersLeft: func(ctx context.Context) { switchover.AwaitReadersLeft(ctx, e, e.Self.NodeID) },
 
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
-		Hooks:        hookRunner,
-		Log:          e.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.ResetWatchdog, AfterReload: reloaded,
+		Hooks:        hookRunner, SetLead: poll.SetLead,
+		Log: e.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.ResetWatchdog, AfterReload: reloaded,
 		RecoveryProgress: n.pg.Monitor.RecoveryProgress, CitusVersions: n.versions.Versions, Converter: n.upgrade,
 		ListConditions: func() fsm.Conditions {
 			return slices.Concat(n.credentials.ListConditions(), hookRunner.ListFailures(),

@@ -37,11 +37,12 @@ type Sessions struct {
 
 	passwords atomic.Pointer[Passwords]
 	spare     chan spareSession // holds at most one idle session
+	turn      chan struct{}     // holds a token during a call of WithPeriodicConn
 }
 
 // NewSessions returns the Sessions for the server of h. There must be only one Sessions value for each server.
 func NewSessions(h *Host) *Sessions {
-	s := &Sessions{Host: h, spare: make(chan spareSession, 1)}
+	s := &Sessions{Host: h, spare: make(chan spareSession, 1), turn: make(chan struct{}, 1)}
 	s.Monitoring.token = make(chan struct{}, 1)
 	s.passwords.Store(&Passwords{Superuser: h.SuperuserPassword, Replication: h.ReplicationPassword})
 	return s
@@ -343,6 +344,18 @@ func (s *Sessions) WithQuietConn(ctx context.Context, action string, f func(*pgx
 		release(err)
 	}
 	return errutil.Wrap(err, "could not %s", action)
+}
+
+// WithPeriodicConn is like WithQuietConn, but waits briefly for another such call to end. Periodic checks wake up
+// together, and all but one of them would otherwise have to log in.
+func (s *Sessions) WithPeriodicConn(ctx context.Context, action string, f func(*pgx.Conn) error) error {
+	const maxWait = 100 * time.Millisecond
+	select {
+	case s.turn <- struct{}{}:
+		defer func() { <-s.turn }()
+	case <-time.After(maxWait):
+	}
+	return s.WithQuietConn(ctx, action, f)
 }
 
 // Quiet configures a session that changes nothing, so that its statements are not logged.

@@ -355,6 +355,25 @@ func TestSpareSession(t *testing.T) {
 	p.Must(p.Checkpointer.Run(p.Ctx()))
 }
 
+func TestPeriodicChecksShareOneSession(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.Eventually("simultaneous checks use the same session", func(pgmanager.Observation) bool {
+		var checks sync.WaitGroup
+		var backends [2]uint32
+		for i := range backends {
+			checks.Go(func() {
+				_ = p.Sessions.WithPeriodicConn(p.Ctx(), "check", func(c *pgx.Conn) error { // A failure leaves a 0.
+					backends[i] = c.PgConn().PID()
+					_, err := c.Exec(p.Ctx(), "SELECT pg_sleep(0.02)")
+					return err
+				})
+			})
+		}
+		checks.Wait()
+		return backends[0] != 0 && backends[0] == backends[1]
+	})
+}
+
 // hostileSettings are parameter values that would change the behaviour of Matriarch's sessions, or prevent their start.
 var hostileSettings = map[string]string{
 	"search_path":                         "public, pg_catalog",

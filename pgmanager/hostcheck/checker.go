@@ -43,7 +43,7 @@ type Checker struct {
 // faults than Check returns.
 func (c *Checker) Check(ctx context.Context, needs []fsm.HostNeed) (faults fsm.Conditions, err error) {
 	var dirs directories
-	err = c.Sessions.WithQuietConn(ctx, "check the collations and libraries", func(conn *pgx.Conn) error {
+	err = c.Sessions.WithPeriodicConn(ctx, "check the collations and libraries", func(conn *pgx.Conn) error {
 		const dirsSQL = `SELECT min(setting) FILTER (WHERE name = 'PKGLIBDIR'),
 			min(setting) FILTER (WHERE name = 'SHAREDIR'), current_setting('dynamic_library_path') FROM pg_config()`
 		if err := conn.QueryRow(ctx, dirsSQL).Scan(&dirs.lib, &dirs.share, &dirs.libraryPath); err != nil {

@@ -21,7 +21,7 @@ func (c *Checker) checkExtensions(ctx context.Context, needs []fsm.HostNeed) (fa
 	if len(needs) == 0 {
 		return nil, nil
 	}
-	err = c.Sessions.WithQuietConn(ctx, "check the packages of extensions", func(conn *pgx.Conn) error {
+	err = c.Sessions.WithPeriodicConn(ctx, "check the packages of extensions", func(conn *pgx.Conn) error {
 		defaults := map[string]string{}
 		var name, version string
 		rows, _ := conn.Query(ctx,

@@ -116,7 +116,7 @@ func (db *database) isStale() bool {
 // listDatabases returns the databases in the order of their names, and forgets those that were dropped.
 func (r *Reader) listDatabases(ctx context.Context) (all []*database, err error) {
 	current := map[uint32]*database{}
-	err = r.Sessions.WithQuietConn(ctx, "list the databases", func(c *pgx.Conn) error {
+	err = r.Sessions.WithPeriodicConn(ctx, "list the databases", func(c *pgx.Conn) error {
 		var oid uint32
 		var name, confirmation []byte
 		var written int64

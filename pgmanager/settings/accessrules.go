@@ -313,7 +313,7 @@ func (a *AccessRules) Maintain(ctx context.Context) error {
 	if changed {
 		err = errors.Join(err, a.host.Postmaster.SendSIGHUP(pid))
 	}
-	checkErr := a.sessions.WithQuietConn(ctx, "check the access rules", func(c *pgx.Conn) error {
+	checkErr := a.sessions.WithPeriodicConn(ctx, "check the access rules", func(c *pgx.Conn) error {
 		return a.check(ctx, c, pid, policy)
 	})
 	if errors.Is(checkErr, errRuleFailing) {

@@ -27,7 +27,7 @@ var sampleSQL string
 // Measure takes a sample of a running primary or standby. It needs no transaction ID, and may block if a disk hangs.
 func Measure(ctx context.Context, pg *pgmanager.Instance) (s Sample, err error) {
 	x, m := &s.Transactions, &s.Multixacts
-	if err := pg.Sessions.WithQuietConn(ctx, "query the age of transaction IDs", func(c *pgx.Conn) error {
+	if err := pg.Sessions.WithPeriodicConn(ctx, "query the age of transaction IDs", func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, sampleSQL).Scan(&x.Database, &x.Age, &x.FreezeMaxAge, &m.Database, &m.Age,
 			&m.FreezeMaxAge, &s.Blocker.Kind, &s.Blocker.Name, &s.OldSlots, &s.SlotWALLimit)
 	}); err != nil {

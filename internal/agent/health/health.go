@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
+	"matriarch/internal/util/poll"
 )
 
 const (
@@ -100,7 +101,7 @@ func (c *Checker) Run(ctx context.Context) {
 	for {
 		c.startDueChecks(ctx)
 		// A standby may be promoted before its next check, and is then checked as soon as any other primary.
-		wait := max(min(time.Until(c.nextCheck), primaryProbeInterval), time.Millisecond)
+		wait := max(min(time.Until(c.nextCheck), poll.UntilMultiple(primaryProbeInterval)), time.Millisecond)
 		if c.tracker.IsChanging() || len(c.probes) > 0 || !c.diskCheckBegan.IsZero() {
 			wait = recheckInterval
 		}
@@ -145,10 +146,10 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 	switch {
 	case c.tracker.IsChanging():
 		c.nextCheck = now.Add(recheckInterval)
-	case c.target.isPrimary: // Sessions that began with the nodes' other periodic work would delay clients longer.
-		c.nextCheck = now.Add(primaryProbeInterval)
+	case c.target.isPrimary:
+		c.nextCheck = now.Add(poll.UntilMultiple(primaryProbeInterval))
 	default:
-		c.nextCheck = now.Add(standbyProbeInterval)
+		c.nextCheck = now.Add(poll.UntilMultiple(standbyProbeInterval))
 	}
 	if c.diskCheckBegan.IsZero() {
 		c.diskCheckBegan = now
@@ -169,7 +170,7 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 	if c.isProbeRequested.Load() {
 		interval = calmProbeInterval
 	}
-	if now.Sub(c.provedAt) < interval && !mayHang && c.SeemsReady(c.target.postmaster) {
+	if now.Sub(c.provedAt).Round(time.Second) < interval && !mayHang && c.SeemsReady(c.target.postmaster) {
 		return
 	}
 	c.isProbeRequested.Store(false)

@@ -207,7 +207,7 @@ func (m *Monitor) selectUsed(databases []string, extensions []fsm.CitusExtension
 // managed ones first.
 func (m *Monitor) readServer(ctx context.Context) (in upgrade.Installation, databases []string, err error) {
 	var isStandby bool
-	err = m.pg.Sessions.WithQuietConn(ctx, "read the versions of Citus", func(c *pgx.Conn) error {
+	err = m.pg.Sessions.WithPeriodicConn(ctx, "read the versions of Citus", func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, serverSQL).Scan(&in.Library, &in.Package, &in.IsLibraryReplaced, &isStandby, &databases)
 	})
 	switch {

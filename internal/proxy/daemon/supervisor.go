@@ -406,7 +406,7 @@ func (p *process) awaitFailure(ctx context.Context) (isStalled bool) {
 			return false
 		case <-p.closed:
 			return false
-		case <-time.After(pingInterval):
+		case <-time.After(poll.UntilMultiple(pingInterval)):
 		}
 		callCtx, cancel := context.WithTimeout(ctx, pingTimeout)
 		_, err := describe.call(callCtx, p.link, none{})

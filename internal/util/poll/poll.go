@@ -57,6 +57,12 @@ var phase atomic.Int64
 // work at the same instant, which delays the clients of nodes that share a machine or a disk.
 func RandomizePhase() { phase.Store(int64(rand.N(time.Hour))) }
 
+// SetLead changes the offset by less than a second, so that the clock of UntilMultiple shows full seconds this long
+// before the system's clock does. The periodic loops then share the wake-ups of a loop that has this lead.
+func SetLead(lead time.Duration) {
+	phase.Store(int64(time.Duration(phase.Load()).Truncate(time.Second) + lead))
+}
+
 // UntilMultiple returns the time until the clock next shows a multiple of the interval. The result is positive, and at
 // most the interval. Periodic loops wait for this long so that they run together: waking an idle process costs more CPU
 // time than the work of most loops.

@@ -36,3 +36,13 @@ func TestRandomPhaseKeepsLoopsTogether(t *testing.T) {
 		require.Equal(t, time.Second, UntilMultiple(time.Second))
 	})
 }
+
+func TestLeadAlignsLoopsWithTheSystemsClock(t *testing.T) {
+	defer phase.Store(0)
+	synctest.Test(t, func(t *testing.T) {
+		RandomizePhase()
+		SetLead(20 * time.Millisecond)
+		require.True(t, Tick(t.Context(), 5*time.Second))
+		require.EqualValues(t, 980*time.Millisecond, time.Now().Nanosecond())
+	})
+}
