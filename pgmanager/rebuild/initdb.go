@@ -160,6 +160,10 @@ func (i *Initializer) CreateCluster(ctx context.Context, dir string, o InitSpec)
 	if err := i.initdb(ctx, dir, o.InitDB); err != nil {
 		return err
 	}
+	// initdb has vacuumed and analyzed template1, but its statistics would make autovacuum repeat that within a minute.
+	if err := i.Host.RemoveAll(filepath.Join(dir, "pg_stat", "pgstat.stat")); err != nil {
+		return err
+	}
 	var args []string
 	managed := pgformat.Settings{Parameters: i.Host.Parameters, Citus: i.Host.Citus}.Managed()
 	effective := settings.FromConfig(i.Host.Config, settings.Desired{Cluster: o.Cluster}).Managed()

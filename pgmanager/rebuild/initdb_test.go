@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"matriarch/pgmanager/host"
@@ -52,4 +53,15 @@ func TestInitDB(t *testing.T) {
 	n.Must(os.Remove(n.State.Path()))
 	_, err = n.Initializer.InitDB(n.Ctx())
 	require.ErrorIs(t, err, host.ErrForeignCluster, "over a foreign cluster")
+}
+
+func TestNewClusterLeavesAutovacuumNoWork(t *testing.T) {
+	p := pgtest.Primary(t)
+	c, err := p.Sessions.Connect(p.Ctx(), func(cfg *pgx.ConnConfig) { cfg.Database = "template1" })
+	require.NoError(t, err)
+	defer c.Close(p.Ctx())
+	var changes int
+	query := c.QueryRow(p.Ctx(), "SELECT pg_stat_get_mod_since_analyze('pg_description'::regclass)")
+	require.NoError(t, query.Scan(&changes))
+	require.Zero(t, changes)
 }
