@@ -188,20 +188,41 @@ func readCounter(path, label string) (count int64) {
 	return count
 }
 
+// countWakeups waits for a minute, and returns how often Matriarch's threads have gone to sleep meanwhile. It looks
+// every second, because a thread's counter vanishes with the thread.
+func countWakeups(c *cluster.Cluster) (total int64) {
+	var processes []int
+	for _, n := range c.Nodes {
+		processes = append(processes, n.PID(cluster.Agent), n.PID(cluster.Sentinel), n.PID(cluster.Proxy))
+	}
+	counts := map[string]int64{}
+	countNew := func() (sum int64) {
+		for _, pid := range processes {
+			threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", pid))
+			for _, path := range threads {
+				count := readCounter(path, "\nvoluntary_ctxt_switches:")
+				sum += max(count-counts[path], 0)
+				counts[path] = count
+			}
+		}
+		return sum
+	}
+	countNew()
+	for range 60 {
+		time.Sleep(time.Second)
+		total += countNew()
+	}
+	return total
+}
+
 // countIdleWork uses the open sessions, and so causes none of the work that it counts.
 func countIdleWork(c *cluster.Cluster, sessions []*pgx.Conn) (work idleWork) {
 	c.T.Helper()
-	for i, n := range c.Nodes {
+	for _, session := range sessions {
 		var logins int64
-		query := sessions[i].QueryRow(c.T.Context(), "SELECT sum(sessions)::int8 FROM pg_stat_database")
+		query := session.QueryRow(c.T.Context(), "SELECT sum(sessions)::int8 FROM pg_stat_database")
 		require.NoError(c.T, query.Scan(&logins))
 		work.logins += logins
-		for _, component := range []cluster.Component{cluster.Agent, cluster.Sentinel, cluster.Proxy} {
-			threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", n.PID(component)))
-			for _, path := range threads {
-				work.wakeups += readCounter(path, "\nvoluntary_ctxt_switches:")
-			}
-		}
 	}
 	watermark, err := os.ReadFile(statedir.Dir(c.Nodes[0].Dir).WatermarkFile())
 	require.NoError(c.T, err)
@@ -225,17 +246,16 @@ func TestIdleMinute(t *testing.T) {
 		require.NoError(t, err)
 		sessions = append(sessions, session)
 	}
-	// Each node's health check and the client probe log in once. A minute can include both ends of an interval.
-	limit := idleWork{logins: 6, entries: 0, connections: 8, wakeups: 3 * 140 * 60}
+	// Each node's health check logs in once, and the client probe once or twice.
+	limit := idleWork{logins: 5, entries: 0, connections: 8, wakeups: 3 * 140 * 60}
 	const maxMinutes = 8 // At first, PostgreSQL analyzes its new catalogs, and the Raft leader moves.
 	var minutes []idleWork
 	for range maxMinutes {
 		before := countIdleWork(c, sessions)
-		time.Sleep(time.Minute)
+		wakeups := countWakeups(c)
 		now := countIdleWork(c, sessions)
 		work := idleWork{
-			now.logins - before.logins, now.entries - before.entries, now.connections - before.connections,
-			now.wakeups - before.wakeups,
+			now.logins - before.logins, now.entries - before.entries, now.connections - before.connections, wakeups,
 		}
 		t.Logf("%+v", work)
 		if work.logins <= limit.logins && work.entries <= limit.entries && work.connections <= limit.connections &&
