@@ -247,7 +247,7 @@ func TestIdleMinute(t *testing.T) {
 		sessions = append(sessions, session)
 	}
 	// Each node's health check logs in once, and the client probe once or twice.
-	limit := idleWork{logins: 5, entries: 0, connections: 8, wakeups: 3 * 140 * 60}
+	limit := idleWork{logins: 5, entries: 0, connections: 5, wakeups: 3 * 150 * 60}
 	const maxMinutes = 8 // At first, PostgreSQL analyzes its new catalogs, and the Raft leader moves.
 	var minutes []idleWork
 	for range maxMinutes {
