@@ -1,6 +1,7 @@
 package decide
 
 import (
+	"cmp"
 	"slices"
 
 	"matriarch/fsm"
@@ -105,16 +106,18 @@ func (f GroupFacts) explainUnfitCandidate() fsm.Reason {
 
 // planWALCopy returns the copy of WAL that lets a member win instead of one with more WAL, or nil. That other member
 // is less fit, or is tagged nofailover and keeps all others from winning. After a failed copy, any other winner is
-// accepted.
+// accepted, and other members try before that copy is repeated.
 func (f GroupFacts) planWALCopy() *CopyWAL {
 	requested, winner := f.opCandidate(), f.chooseWinner()
 	if f.trustedNode() != "" || f.isFailoverOff() || requested != "" && winner != nil {
 		return nil
 	}
+	var retry *CopyWAL
+	mayCopy := f.State.Cluster.ActiveProtocol >= fsm.HostNeedsProtocol // Older nodes do not know the call.
 	for _, to := range f.Ranked {
 		isWorseAndAhead := func(r Recruit) bool {
 			n := f.nodeOf(r)
-			blocksElection := winner == nil && f.State.EffectiveTags(n).NoFailover && !f.State.IsPassive(n)
+			blocksElection := mayCopy && winner == nil && f.State.EffectiveTags(n).NoFailover && !f.State.IsPassive(n)
 			return compareWAL(r, to) > 0 && (blocksElection || fitnessOf(f.State, n) > fitnessOf(f.State, f.nodeOf(to)))
 		}
 		from, caughtUp := slices.MaxFunc(f.QuorumRecruits, compareWAL), to
@@ -124,11 +127,13 @@ func (f GroupFacts) planWALCopy() *CopyWAL {
 		case !slices.ContainsFunc(f.QuorumRecruits, isWorseAndAhead):
 		case to.Timeline != from.Timeline || to.Lineage != from.Lineage:
 		case f.CopyFailures[to.Node] != "" && (winner != nil || requested != ""):
+		case f.CopyFailures[to.Node] != "":
+			retry = cmp.Or(retry, &CopyWAL{From: from, To: to})
 		case winner == nil || f.compareCandidates(caughtUp, *winner) <= 0:
 			return &CopyWAL{From: from, To: to}
 		}
 	}
-	return nil
+	return retry
 }
 
 // findMemberAwaitingConsent returns a member that has every commit, and would give wrong results as primary, or nil.

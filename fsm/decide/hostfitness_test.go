@@ -84,3 +84,20 @@ func TestNoConsentIsNeededDuringAnUpgrade(t *testing.T) {
 	v.State.Cluster.ActiveProtocol = 3
 	require.IsType(t, GrantLease{}, Cluster(v).Action)
 }
+
+func TestCopyOfTaggedStandbysWAL(t *testing.T) {
+	v := election(recruits(rec("a", 200), rec("b", 300), rec("c", 200)),
+		tag("b", func(tags *fsm.Tags) { tags.NoFailover = true }))
+	v.Group.LastHolder, v.Group.Sync.Sets = "lost", []fsm.SyncSet{fsm.NewSyncSet(1, "b")}
+	v.Group.Grants[len(v.Group.Grants)-1].Holder = "lost"
+	v.State.Cluster.ActiveProtocol = fsm.HostNeedsProtocol
+	first := groupFacts(v).planWALCopy().To.Node
+	v.CopyFailures = map[fsm.NodeID]string{first: "no such file"}
+	second := groupFacts(v).planWALCopy().To.Node
+	require.NotEqual(t, first, second)
+	v.CopyFailures[second] = "no such file"
+	require.NotNil(t, groupFacts(v).planWALCopy(), "nothing else can end the election")
+
+	v.State.Cluster.ActiveProtocol = fsm.HostNeedsProtocol - 1
+	require.Nil(t, groupFacts(v).planWALCopy())
+}

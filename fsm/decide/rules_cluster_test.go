@@ -36,6 +36,8 @@ func rec(id fsm.NodeID, lsn fsm.LSN) Recruit {
 
 func recruits(rs ...Recruit) func(*GroupView) { return func(v *GroupView) { v.Recruits = rs } }
 
+func withNewestProtocol(v *GroupView) { v.State.Cluster.ActiveProtocol = fsm.Protocol }
+
 func edit(f func(*fsm.Group)) func(*GroupView) { return func(v *GroupView) { f(&v.Group) } }
 
 func tag(id fsm.NodeID, f func(*fsm.Tags)) func(*GroupView) {
@@ -1000,7 +1002,8 @@ var clusterExamples = []struct {
 	},
 	{
 		"only a nofailover member has every commit",
-		"C324", election(tag("c", noFailover), recruits(rec("c", 300), rec("b", 200))), "CopyWAL{From:{Node:c",
+		"C324", election(withNewestProtocol, tag("c", noFailover), recruits(rec("c", 300), rec("b", 200))),
+		"CopyWAL{From:{Node:c",
 	},
 	{
 		"all standbys are tagged nofailover",
@@ -1009,7 +1012,8 @@ var clusterExamples = []struct {
 	},
 	{
 		"a nofailover member is ahead before the mode off takes effect",
-		"C324", election(becomesAsynchronous, tag("c", noFailover), recruits(rec("c", 300), rec("b", 200))),
+		"C324", election(withNewestProtocol, becomesAsynchronous, tag("c", noFailover),
+			recruits(rec("c", 300), rec("b", 200))),
 		"CopyWAL",
 	},
 	{
