@@ -101,6 +101,9 @@ func (o *Operation) BlocksClients() bool {
 	return o != nil && (o.Kind == Switchover || o.Kind == Restart)
 }
 
+// isPausing reports whether the operation has begun to make clients wait. Its checks, which can take minutes, do not.
+func (o *Operation) isPausing() bool { return o.BlocksClients() && o.Phase != Check }
+
 // IsDemoting reports whether the operation currently requires the lease holder of the given epoch to shut down cleanly.
 func (o *Operation) IsDemoting(e Epoch) bool {
 	return o.BlocksClients() && o.Phase == Demote && o.Epoch == e

@@ -21,7 +21,7 @@ func recordOutage(e transition, n Node, r Report) {
 	isOngoing := len(past) > 0 && past[len(past)-1].Kind == EventOutageBegun
 	event, fails := e.findOutage(g, r)
 	switch {
-	case fails && !isOngoing && !g.Op.BlocksClients():
+	case fails && !isOngoing && !g.Op.isPausing():
 		event.Kind, event.Node = EventOutageBegun, n.ID
 	case !fails && isOngoing && r.Clients.Epoch == g.Epoch && r.Clients.Failure.IsZero():
 		begun := past[len(past)-1]
@@ -52,7 +52,7 @@ func (s *State) findOutage(g Group, r Report) (Event, bool) {
 	// A worker's change of primary is in that worker's history.
 	isExplained := failure.Step == ProbeWorkers && slices.ContainsFunc(s.GroupIDs(), func(id GroupID) bool {
 		worker := s.Groups[id]
-		return !worker.Retired && (!worker.IsOpen() || worker.Lease.Revoked || worker.Op.BlocksClients())
+		return !worker.Retired && (!worker.IsOpen() || worker.Lease.Revoked || worker.Op.isPausing())
 	})
 	return Event{Probe: &failure}, !isExplained
 }

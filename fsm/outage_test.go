@@ -63,6 +63,19 @@ func TestOutageOfRunningPrimaryIsRecorded(t *testing.T) {
 	}
 }
 
+func TestOnlyTheSwitchoversPauseExplainsAnOutage(t *testing.T) {
+	checking, demoting := &Operation{Phase: Check}, &Operation{Phase: Demote}
+	for op, want := range map[*Operation]int{checking: 1, demoting: 0} {
+		op.Kind, op.Epoch = Switchover, ep(1)
+		s := openPrimaryWithProtocol(t, outageProtocol)
+		g := s.Groups[0]
+		g.Op = op
+		s.Groups[0] = g
+		s, _ = applyAll(t, s, primaryReports(ProbeFailure{Step: ProbeLogin}))
+		require.Len(t, listOutageEvents(s), want, op.Phase)
+	}
+}
+
 func TestFlappingFaultKeepsChangesOfPrimaryInHistory(t *testing.T) {
 	s := openPrimaryWithProtocol(t, outageProtocol)
 	before := slices.Clone(s.History[0])
