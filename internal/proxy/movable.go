@@ -174,7 +174,13 @@ func (c *movableConn) describeServer() session.Server {
 	agent := newAgent(c.l.source, t, c.startup.database)
 	return session.Server{
 		Address: t.Addr, Lifetime: c.assigned.ctx, Agent: agent, HasWorkers: t.HasWorkers,
-		OnFaultSign: func() { c.l.requestProbe(t.Node, c.startup.database) },
+		OnFaultSign: func(isLogin bool) {
+			if isLogin {
+				c.l.requestProbe(t.Node, c.startup.database)
+			} else { // Ordinary SQL errors must not displace the database of a failed login.
+				c.l.requestProbe(t.Node, "")
+			}
+		},
 	}
 }
 

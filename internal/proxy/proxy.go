@@ -119,8 +119,8 @@ type Config struct {
 	Source     Source
 	MoveSource MoveSource
 	Log        *slog.Logger
-	// RequestProbe is called when a login or a statement has failed, or may fail unseen. The database is empty if
-	// it is unknown. The function may be nil, and must not block.
+	// RequestProbe is called when a login or a statement has failed, or may fail unseen. Only a login names its
+	// database. The function may be nil, and must not block.
 	RequestProbe func(server fsm.NodeID, database string)
 	// Dial connects to a server, and must return a *net.TCPConn. The default remembers the addresses of names.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)

@@ -81,13 +81,17 @@ func (s *server) BroadcastCancel(ctx context.Context, key []byte) bool {
 	return isFound
 }
 
-// requestProbe asks a server's agent to test its logins, at most once a second.
+// requestProbe asks a server's agent to test its logins, at most once a second with a database and once without.
 func (s *server) requestProbe(node fsm.NodeID, database string) {
-	if _, isRecent := s.probeRequests.LoadOrStore(node, none{}); isRecent {
+	key := struct {
+		node        fsm.NodeID
+		hasDatabase bool
+	}{node, database != ""}
+	if _, isRecent := s.probeRequests.LoadOrStore(key, none{}); isRecent {
 		return
 	}
 	go func() {
-		defer s.probeRequests.Delete(node)
+		defer s.probeRequests.Delete(key)
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second) //nolint:forbidigo // no caller
 		defer cancel()
 		q := proxy.BackendQuestion{Question: session.AskForProbe, Node: node, Database: []byte(database)}

@@ -96,6 +96,11 @@ func TestFailedLoginsRequestOneProbeASecond(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		require.Len(t, recorder.questions, 3)
+
+		s.requestProbe("n1", "")
+		s.requestProbe("n1", "app")
+		time.Sleep(2 * time.Second)
+		require.Len(t, recorder.questions, 5, "a statement's error has displaced a failed login")
 		q := <-recorder.questions
 		require.Equal(t, session.AskForProbe, q.Question)
 		require.Equal(t, "app", string(q.Database))

@@ -39,7 +39,7 @@ type server struct {
 	proxy *proxy.Proxy
 	slots limit.Semaphores
 	agent atomic.Pointer[link] // nil while no agent is connected
-	// probeRequests has the nodes that were asked for a probe within the last second.
+	// probeRequests has the requests for a probe that were sent within the last second.
 	probeRequests sync.Map
 
 	mu           sync.Mutex

@@ -43,7 +43,7 @@ type Server struct {
 	Agent      Agent
 	HasWorkers bool // Citus may commit on other groups too.
 	// OnFaultSign is called after each error of the server, and for a slow login. It may be nil, and must not block.
-	OnFaultSign func()
+	OnFaultSign func(isLogin bool)
 }
 
 // Route connects a session to the primaries of one group.
@@ -199,7 +199,7 @@ func (s *Session) reportUnfinishedLogin() {
 // reportFaultSign calls Server.OnFaultSign. The caller holds s.mu.
 func (s *Session) reportFaultSign() {
 	if s.server.OnFaultSign != nil {
-		s.server.OnFaultSign()
+		s.server.OnFaultSign(s.progress.answered == 0)
 	}
 }
 
