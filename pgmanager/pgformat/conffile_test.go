@@ -16,7 +16,7 @@ func TestWithoutManaged(t *testing.T) {
 	const want = `work_mem = '5MB'
 
 # Parameters that this server used while Matriarch managed it
-client_connection_check_interval = '10s'
+client_connection_check_interval = '1s'
 cluster_name = 'n1'
 fsync = 'on'
 full_page_writes = 'on'

@@ -366,7 +366,7 @@ func (s Settings) Managed() map[string]string {
 		"tcp_keepalives_interval": keepalivesInterval,
 		"tcp_keepalives_count":    keepalivesCount,
 		// Each check wakes a session that waits for a lock, and log_lock_waits then repeats its message.
-		"client_connection_check_interval": "10s",
+		"client_connection_check_interval": "1s",
 
 		"log_destination":   "stderr",
 		"logging_collector": "off",
