@@ -128,7 +128,7 @@ func (k *HostKeeper) update(ctx context.Context, seen hostObservation, now time.
 	var sortErr error
 	if mayRecord {
 		needs, sortErr = k.addSortOrder(ctx, needs, g.Host.Needs, seen.openIn)
-		changeID := fmt.Sprintf("%.8s-%s", s.Cluster.ID, seen.openIn)
+		changeID := formatChangeID(s.Cluster, g.ID, seen.openIn)
 		sortErr = errors.Join(sortErr, k.setIndexOrder(ctx, needs, g.Host.Needs, changeID))
 	}
 	mayHaveChanged := k.writtenAt.After(k.checkedAt) || len(k.Faults()) > 0 || k.checkErr != nil
@@ -196,6 +196,12 @@ func (k *HostKeeper) addSortOrder(
 }
 
 func isIndexOrder(need fsm.HostNeed) bool { return need.Kind == fsm.NeedIndexOrder }
+
+// formatChangeID identifies a change of the sort order. It names the group, because groups often have equal epochs, and
+// Citus copies a confirmation from the coordinator to the workers.
+func formatChangeID(c fsm.Cluster, group fsm.GroupID, epoch fsm.Epoch) string {
+	return fmt.Sprintf("%.8s-%d-%s", c.ID, group, epoch)
+}
 
 // setIndexOrder enters the order of the indexes into needs, with the databases whose indexes await a rebuild.
 func (k *HostKeeper) setIndexOrder(ctx context.Context, needs, recorded []fsm.HostNeed, changeID string) error {

@@ -102,6 +102,11 @@ func TestUncheckedICUCollationIsNotAssumedToMatch(t *testing.T) {
 	require.Zero(t, fault)
 }
 
+func TestGroupsWithEqualEpochsNeedDifferentConfirmations(t *testing.T) {
+	c, epoch := fsm.Cluster{ID: "cluster"}, pgtest.Epoch(2)
+	require.NotEqual(t, formatChangeID(c, 0, epoch), formatChangeID(c, 1, epoch))
+}
+
 func storeIndexOrder(p *pgtest.Node, order string) {
 	p.SQL("ALTER ROLE matriarch_manager IN DATABASE template0 SET matriarch.index_order = '" + order + "'")
 }
