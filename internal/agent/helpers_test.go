@@ -25,6 +25,8 @@ func epochN(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
 // fixture is one agent whose dependencies are fakes. The fakes record every call, in order.
 type fixture struct {
+	isDiskFull bool // A clone does not fit beside the old data.
+
 	sentinelEvents poll.Signal
 
 	t     *testing.T
@@ -296,6 +298,14 @@ func (p fakePostgres) IdentifySystem(ctx context.Context) (string, fsm.Timeline,
 }
 
 func (p fakePostgres) Clone(ctx context.Context, from RebuildSource, how CloneOptions) error {
+	if how.OneCopy || p.isDiskFull && how.MayDeleteOld {
+		if how.BeforeDelete != nil {
+			if err := how.BeforeDelete(ctx); err != nil {
+				return err
+			}
+		}
+		_ = p.call(ctx, "delete-old")
+	}
 	return p.call(ctx, "clone %s %s prefix=%v", from.Node.ID, from.Epoch, how.IsOldDataRedundant)
 }
 

@@ -25,6 +25,9 @@ type CloneOptions struct {
 	OneCopy            bool   // The old directory is deleted before the copy begins.
 	MayDeleteOld       bool   // The operator has agreed to that deletion if the disk has no room for both directories.
 	Source             string // If not empty, Source overrides the setting replica_sources.
+
+	// BeforeDelete, if not nil, is called just before such a deletion. An error ends the clone, and keeps the old data.
+	BeforeDelete func(context.Context) error
 }
 
 // CloneResult describes a finished clone.
@@ -132,22 +135,27 @@ func (r *rebuilder) compareWAL(ctx context.Context, t Topology, x decide.Compare
 	return nil
 }
 
+// chooseCloneOptions returns the options of a clone that the rules have chosen.
+func (r *rebuilder) chooseCloneOptions(v decide.View, g fsm.Group) CloneOptions {
+	isOneCopy := v.State.Cluster.Settings.ReplicaOneCopy
+	if decide.HasSupersededData(g, v.Local) {
+		mayDelete := isOneCopy && !v.State.MustKeepFormerData(g, r.self) ||
+			decide.MayDeleteSupersededData(v.State, g, r.self)
+		claim := func(ctx context.Context) error { return r.claimFormerData(ctx, g) }
+		return CloneOptions{IsOldDataRedundant: true, MayDeleteOld: mayDelete, BeforeDelete: claim}
+	}
+	// If a standby follows the primary, and the primary has removed the next WAL that it needs, then the standby is
+	// only behind. It has no WAL that the primary never had.
+	isBehind := v.PG.WALRemoved && v.Conf.Upstream != ""
+	return CloneOptions{IsOldDataRedundant: isBehind, MayDeleteOld: isBehind && isOneCopy}
+}
+
 func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone, reason fsm.Reason) error {
 	g, from := r.control.group(v.State), v.State.Nodes[x.From]
 	if err := r.confirmPrimary(ctx, g.ID, x.Epoch); err != nil {
 		return err
 	}
-	// If a standby follows the primary, and the primary has removed the next WAL that it needs, then the standby is
-	// only behind. It has no WAL that the primary never had.
-	opts := CloneOptions{IsOldDataRedundant: v.PG.WALRemoved && v.Conf.Upstream != ""}
-	if decide.HasSupersededData(g, v.Local) {
-		opts = CloneOptions{IsOldDataRedundant: true, MayDeleteOld: decide.MayDeleteSupersededData(v.State, g, r.self)}
-	}
-	if opts.MayDeleteOld && g.Former.MayRelink && g.Former.AwaitsFirstStandby {
-		if err := r.claimFormerData(ctx, g.ID); err != nil {
-			return err
-		}
-	}
+	opts := r.chooseCloneOptions(v, g)
 	if v.Sentinel.Postmaster != 0 {
 		// A running standby still serves readers, so it is not stopped for a clone that would not fit.
 		if err := r.pg.CheckCloneSpace(ctx, from, opts); err != nil {

@@ -30,9 +30,9 @@ type relinkFailure struct {
 // relink builds the standby's data directory of the new major version. After a lasting failure, the rules choose a
 // clone.
 func (a *Agent) relink(ctx context.Context, v decide.View, x decide.Relink) error {
-	r, group := a.rebuilder, a.control.group(v.State).ID
+	r, group := a.rebuilder, a.control.group(v.State)
 	isDue := func(s *fsm.State, g fsm.Group) bool { return g.Epoch == x.Epoch && !s.MustKeepFormerData(g, a.self) }
-	if err := a.control.confirmDecision(ctx, group, isDue); err != nil {
+	if err := a.control.confirmDecision(ctx, group.ID, isDue); err != nil {
 		return err
 	}
 	var claimErr error
@@ -51,12 +51,15 @@ func (a *Agent) relink(ctx context.Context, v decide.View, x decide.Relink) erro
 
 // claimFormerData obtains the right to give up the data from before a major upgrade. It returns errRetry if another
 // standby has that right.
-func (r *rebuilder) claimFormerData(ctx context.Context, group fsm.GroupID) error {
+func (r *rebuilder) claimFormerData(ctx context.Context, g fsm.Group) error {
+	if !g.Former.MayRelink || !g.Former.AwaitsFirstStandby { // The upgrade predates claims, or needs none any more.
+		return nil
+	}
 	res, err := r.control.propose(ctx, fsm.UpgradeClaim{Node: r.self})
 	if err != nil || res.OK {
 		return wrapError("could not record that this standby gives up its old data", err)
 	}
-	if s := r.control.State(); s.MustKeepFormerData(s.Groups[group], r.self) {
+	if s := r.control.State(); s.MustKeepFormerData(s.Groups[g.ID], r.self) {
 		return errRetry
 	}
 	return errors.New(res.Reason)

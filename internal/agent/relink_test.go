@@ -77,6 +77,51 @@ func TestCloneGivesWayToRelinkOnceFirstStandbyStreams(t *testing.T) {
 	})
 }
 
+func TestCloneClaimsFormerDataOnlyToDeleteIt(t *testing.T) {
+	for name, tc := range map[string]struct {
+		claimedBy                         fsm.NodeID
+		isDiskFull, claimFails, isDeleted bool
+	}{
+		"has room":             {},
+		"has no room":          {isDiskFull: true, isDeleted: true},
+		"could not claim":      {isDiskFull: true, claimFails: true},
+		"is the last old copy": {isDiskFull: true, claimedBy: "c"},
+	} {
+		for _, isSetting := range []bool{false, true} {
+			withAgent(t, "b", func(b *fixture) {
+				asStandbyWithFormerData(b)
+				b.isDiskFull = tc.isDiskFull
+				b.state.Cluster.Settings.ReplicaOneCopy, b.state.Cluster.Upgrade.OneCopy = isSetting, !isSetting
+				failing := fsm.Report{Conditions: fsm.Conditions{fsm.StartFails.With()}}
+				b.state.Nodes["c"] = fsm.Node{ID: "c", Report: failing}
+				b.updateGroup(func(g *fsm.Group) { g.LastHolder, g.Former.ClaimedBy = "a", tc.claimedBy })
+				b.hooks["relink"] = func(context.Context) error { return errors.New("a file is missing") }
+				if tc.claimFails {
+					b.hooks["submit-upgrade_claim"] = func(context.Context) error { return errSilent }
+				}
+			}, func(b *fixture) {
+				time.Sleep(time.Minute)
+				require.Equal(b.t, !tc.claimFails, b.count("clone") > 0, name)
+				require.Equal(b.t, tc.isDeleted, b.count("delete-old") > 0, name)
+				require.Equal(b.t, tc.isDeleted || tc.claimFails, b.count("submit-upgrade_claim") > 0, name)
+			})
+		}
+	}
+}
+
+func TestReinitClaimsFormerDataBeforeItDeletesIt(t *testing.T) {
+	withAgent(t, "b", func(b *fixture) {
+		asStandbyWithFormerData(b)
+		b.state.Nodes["c"] = fsm.Node{ID: "c"}
+		b.updateGroup(func(g *fsm.Group) { g.LastHolder, g.Former.ClaimedBy = "a", "c" })
+	}, func(b *fixture) {
+		time.Sleep(time.Minute)
+		require.NoError(b.t, b.agent.Reinit(b.t.Context(), ReinitRequest{OneCopy: true}))
+		time.Sleep(time.Minute)
+		b.assertOrder("submit-upgrade_claim", "delete-old", "clone")
+	})
+}
+
 func TestStandbyReportsStandstillAfterUpgrade(t *testing.T) {
 	g := startState().Groups[0]
 	g.Former = fsm.FormerData{MayRelink: true, AwaitsFirstStandby: true}

@@ -150,6 +150,14 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 			"that no other node has;" +
 			"\nHINT: stop Matriarch on it, move or delete the directory manually, and start Matriarch again")
 	}
+	if decide.HasSupersededData(g, local) {
+		opts.BeforeDelete = func(ctx context.Context) error {
+			if err := a.rebuilder.claimFormerData(ctx, g); !errors.Is(err, errRetry) {
+				return err
+			}
+			return nil // The operator's request overrides another standby's claim.
+		}
+	}
 	return job{fsm.StateCloning, priorityRoutine, noTimeout, func(ctx context.Context) error {
 		if err := a.rebuilder.confirmAndStop(ctx, g.ID, g.Epoch, status.Postmaster != 0); err != nil {
 			return err

@@ -37,6 +37,9 @@ type CloneMethod struct {
 	DeletePolicy    datadir.DeletePolicy
 	Primary         *host.Upstream // the primary, with this node's slot; nil if the source is the primary
 	RequestedSource string         // the operator's choice of source, which is saved for a restarted agent
+
+	// BeforeDelete, if not nil, is the last step before the old data is deleted to make room. An error keeps that data.
+	BeforeDelete func(context.Context) error
 }
 
 // Clone replaces the data directory with a base backup of the source server, or with a stored backup if source.Method
@@ -98,7 +101,7 @@ func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress Pro
 		return err
 	}
 	if l.DeletesOld {
-		if err := c.deleteOldDataDir(ctx, up.primary(), l, note); err != nil {
+		if err := c.deleteOldDataDir(ctx, up, l, note); err != nil {
 			return err
 		}
 	}

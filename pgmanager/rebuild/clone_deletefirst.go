@@ -54,16 +54,19 @@ func (c *Cloner) awaitOtherStandby(ctx context.Context, primary host.Upstream) e
 // deleteOldDataDir deletes the data directory to make room for the clone. It first records the deletion in the local
 // state, so that a half-deleted directory is never started, and so that the locations of pg_wal and the tablespaces are
 // remembered.
-func (c *Cloner) deleteOldDataDir(
-	ctx context.Context, primary host.Upstream, l datadir.Layout, note host.SetAsideNote,
-) error {
+func (c *Cloner) deleteOldDataDir(ctx context.Context, up Source, l datadir.Layout, note host.SetAsideNote) error {
 	if !note.IsPrefix {
 		return message.Errorf("cannot delete data directory %s:"+
 			"\nDETAIL: it may contain writes that are missing on the primary:"+
 			"\nHINT: inspect it, then move or delete it manually", c.Host.DataDir)
 	}
-	if err := c.awaitOtherStandby(ctx, primary); err != nil {
+	if err := c.awaitOtherStandby(ctx, up.primary()); err != nil {
 		return fmt.Errorf("could not confirm that another standby has this node's WAL: %w", err)
+	}
+	if up.Method.BeforeDelete != nil {
+		if err := up.Method.BeforeDelete(ctx); err != nil {
+			return err
+		}
 	}
 	err := c.State.Update(func(rec *host.LocalState) error {
 		rec.Unfinished.OldDataIntact = false

@@ -57,6 +57,11 @@ func TestCloneMethods(t *testing.T) {
 	pgtest.Contains(t, s.Cloner.Clone(s.Ctx(), up, false, nil), "writes that are missing on the primary")
 	requireOldDataIntact()
 
+	refused := up
+	refused.Method.BeforeDelete = func(context.Context) error { return os.ErrPermission }
+	require.ErrorIs(t, s.Cloner.Clone(s.Ctx(), refused, true, nil), os.ErrPermission)
+	requireOldDataIntact()
+
 	receiver := pgtest.Value[int](other, "SELECT pid FROM pg_stat_wal_receiver")
 	p.SQL("ALTER SYSTEM SET wal_sender_timeout = 0")
 	p.SQL("SELECT pg_reload_conf()")

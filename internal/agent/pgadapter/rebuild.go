@@ -172,11 +172,12 @@ func (r *Rebuilder) cloneSource(from agent.RebuildSource, opts agent.CloneOption
 	primary.Epoch, primary.Slot = from.Epoch, pgformat.SlotName(s.Nodes[r.self])
 	method := rebuild.CloneMethod{
 		Primary: &primary, RequestedSource: opts.Source, MaxRate: s.Cluster.Settings.ReplicaMaxRate,
+		BeforeDelete: opts.BeforeDelete,
 	}
 	switch {
 	case opts.OneCopy:
 		method.DeletePolicy = datadir.DeleteFirst
-	case opts.IsOldDataRedundant && (opts.MayDeleteOld || s.Cluster.Settings.ReplicaOneCopy):
+	case opts.MayDeleteOld:
 		method.DeletePolicy = datadir.DeleteIfNoRoom
 	}
 	return rebuild.Source{Upstream: member, Method: method}, errors.Join(memberErr, primaryErr)
