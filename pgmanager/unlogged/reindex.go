@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,6 +25,8 @@ const (
 	// large index must be finished too, so each round with an interruption multiplies the turn by turnFactor.
 	firstTurn  = 15 * time.Second
 	turnFactor = 4
+	// retryDelay is how long a round goes without a result before it repeats its failed rebuilds.
+	retryDelay = 10 * time.Second
 )
 
 var errTurnEnded = errors.New("its rebuild was interrupted in favor of other indexes")
@@ -35,7 +38,7 @@ type gistIndex struct{ database, name string }
 type rebuildRound struct {
 	*Relations
 	reportDelay func(error)
-	waiting     atomic.Int64 // the indexes whose rebuild has not begun or has failed
+	waiting     atomic.Int64 // the indexes that wait for a session, or for a round with a longer turn
 }
 
 // RebuildGiSTIndexes rebuilds the unlogged GiST indexes that a restart of this primary has left without pages. It
@@ -44,21 +47,50 @@ type rebuildRound struct {
 func (r *Relations) RebuildGiSTIndexes(ctx context.Context, reportDelay func(error)) error {
 	indexes, listErr := r.listEmptyIndexes(ctx)
 	round := &rebuildRound{Relations: r, reportDelay: reportDelay}
-	round.waiting.Store(int64(len(indexes)))
-	err := runLimited(len(indexes), func(i int) error {
-		round.waiting.Add(-1)
-		err := round.rebuild(ctx, indexes[i])
-		if err != nil {
-			round.waiting.Add(1)
-		}
-		return err
-	})
+	err := round.run(indexes, func(index gistIndex) error { return round.rebuild(ctx, index) })
 	if errors.Is(err, errTurnEnded) {
 		r.rebuildTurn *= turnFactor
 	} else if err == nil {
 		r.rebuildTurn = firstTurn
 	}
 	return errors.Join(listErr, err)
+}
+
+// run calls rebuild for the queued indexes, in up to maxRebuilds goroutines, and returns their last errors. A slow
+// rebuild may keep the round from ever ending, so a failed index joins the queue again meanwhile.
+func (r *rebuildRound) run(queue []gistIndex, rebuild func(gistIndex) error) error {
+	type result struct {
+		index gistIndex
+		err   error
+	}
+	results := make(chan result)
+	var failed []gistIndex
+	var failures, interruptions []error
+	for running := 0; running > 0 || len(queue) > 0; {
+		for ; running < maxRebuilds && len(queue) > 0; running++ {
+			index := queue[0]
+			queue = queue[1:]
+			go func() { results <- result{index, rebuild(index)} }()
+		}
+		r.waiting.Store(int64(len(queue) + len(interruptions)))
+		select {
+		case res := <-results:
+			running--
+			if errors.Is(res.err, errTurnEnded) {
+				interruptions = append(interruptions, res.err)
+			} else if res.err != nil {
+				failed = append(failed, res.index)
+				failures = append(failures, res.err)
+			}
+		case <-time.After(retryDelay):
+			queue = slices.Concat(queue, failed)
+			failed, failures = nil, nil
+		}
+	}
+	errs := slices.Concat(failures, interruptions)
+	// A stable order keeps the reported text the same from one round to the next.
+	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
+	return errors.Join(errs...)
 }
 
 // runLimited calls f for each number below count, in up to maxRebuilds goroutines, and returns all errors.
