@@ -157,7 +157,7 @@ func findFirstStandby(
 
 // hasAdvancingStandby reports whether a group still awaits its first standby after a major upgrade, and can expect one.
 func hasAdvancingStandby(s *fsm.State, g fsm.Group, isSilent func(fsm.NodeID) bool) bool {
-	return findFirstStandby(s, g, isSilent, func(fsm.Node) upgradeRank { return rankRelinks }) != ""
+	return chooseFirstStandby(s, g, func(n fsm.Node) bool { return isSilent(n.ID) || IsUpgradeFailing(n.Report) }) != ""
 }
 
 // chooseFirstStandby prefers a standby that can be synchronous and can take over.
