@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/proxy"
 	"matriarch/internal/util/tcpalive"
 	"matriarch/internal/util/tlspolicy"
+	"matriarch/transport/pki"
 )
 
 // needsProbe reports whether the node has no watch, or a silent one.
@@ -81,7 +82,7 @@ func (r *router) watchStatus(ctx context.Context, n *node, tcp *net.TCPConn) (fa
 		if err == nil {
 			stream = conn
 			presented := conn.ConnectionState().PeerCertificates
-			identity = r.trust.identify(presented[0])
+			identity = pki.NodeIDOf(presented[0]) // An operator's certificate has none, and nodes may share it.
 			isRevoked = r.trust.watchRevocation(n.host, presented)
 		}
 	}

@@ -27,7 +27,7 @@ const (
 // trust says which nodes a verifying gateway believes. Each port has its own.
 type trust struct {
 	given      []string // see Config.CAs
-	hasOneName bool     // Config.Hosts has one name, so only their certificates distinguish the nodes.
+	hasOneName bool     // Config.Hosts has one name, so only addresses and node IDs distinguish the nodes.
 	// agreed has the CAs as the last vote of several nodes has left them. The router's lock guards it.
 	agreed []string
 	// current begins as given. It then follows what the verified nodes report, so that it outlasts a rotation.
@@ -142,15 +142,6 @@ func (t *trust) selectVoters(nodes []*node, canVote func(*node) bool) (voters []
 
 func (t *trust) isSameNode(a, b *node) bool {
 	return a.address == b.address || a.host == b.host && !t.hasOneName || a.identity != "" && a.identity == b.identity
-}
-
-// identify returns the value of node.identity for a verified certificate. An operator's certificate has no node ID, and
-// several nodes may share it, so it counts only if the nodes have no names of their own.
-func (t *trust) identify(c *x509.Certificate) string {
-	if id := pki.NodeIDOf(c); id != "" || !t.hasOneName {
-		return id
-	}
-	return pki.FingerprintDER(c.Raw)
 }
 
 // parseLists returns the revocation lists of a status, or nil if it has none that are usable.

@@ -1,7 +1,11 @@
 package gateway
 
 import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"io"
 	"log/slog"
@@ -28,6 +32,10 @@ func serveVerifiedStatus(t *testing.T, address string, ca *pki.CA, id string, s 
 	require.NoError(t, err)
 	pair, err := tls.X509KeyPair(slices.Concat(cert, ca.CertPEM()), key)
 	require.NoError(t, err)
+	return serveStatusWith(t, address, pair, s)
+}
+
+func serveStatusWith(t *testing.T, address string, pair tls.Certificate, s *atomic.Pointer[proxy.PortStatus]) int {
 	l, err := net.Listen("tcp", address)
 	require.NoError(t, err)
 	t.Cleanup(func() { l.Close() })
@@ -81,6 +89,31 @@ func TestRevokedNodeIsNoLongerUsed(t *testing.T) {
 	await(hasRevokedCertificate)
 }
 
+// Nodes that share an operator's certificate would otherwise be a single witness.
+func TestCertificateWithoutNodeIDIdentifiesNoNode(t *testing.T) {
+	ctx := t.Context()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	require.NoError(t, err)
+	template := &x509.Certificate{DNSNames: []string{"localhost"}, NotAfter: time.Now().Add(time.Hour)}
+	selfSigned, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	require.NoError(t, err)
+	pair := tls.Certificate{Certificate: [][]byte{selfSigned, selfSigned}, PrivateKey: key}
+	var status atomic.Pointer[proxy.PortStatus]
+	status.Store(new(lead(1)))
+	port := serveStatusWith(t, "127.0.0.1:0", pair, &status)
+	r := newRouter(ctx, Port{Remote: uint16(port)}, slog.New(slog.DiscardHandler))
+	r.trust = newTrust([]string{pki.FingerprintDER(selfSigned)}, r.log)
+	r.trust.hasOneName = true
+	r.setAddresses(ctx, "a", []string{"127.0.0.1"})
+	go r.run(ctx)
+	require.Eventually(t, func() bool {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		return r.choice.node != nil
+	}, time.Minute, 10*time.Millisecond)
+	r.update(ctx, func() { assert.Empty(t, r.nodes[0].identity) })
+}
+
 func TestSessionsOfARevokedNodeEndAfterAGrace(t *testing.T) {
 	n := newNode(t.Context(), "", "")
 	for range revocationGrace/probeInterval + 1 {
@@ -126,6 +159,7 @@ func TestOneNodeCannotMakeTheGatewayRefuseAnother(t *testing.T) {
 		{senders: "a/1 b/1"},
 		{senders: "a/1 b/2", isRefused: true},
 		{senders: "a/1", hasOneName: true},
+		{senders: "a/1 a/2", hasOneName: true, isRefused: true},
 		{senders: "a/1=x a/2=y", hasOneName: true, isRefused: true},
 		{senders: "a/1=x a/2=x", hasOneName: true},
 		{senders: "a/1=x a/2=y"},
