@@ -42,7 +42,7 @@ func (p *provisioner) ensureLogins(ctx context.Context, conn *pgx.Conn, s *fsm.S
 }
 
 // warnOfAppRights logs once if the application's role can create objects although a role for migrations is named. A
-// cluster of version 0.2.0 is like that, also after a restore.
+// cluster that was created with a single role is like that, also after a restore.
 func (p *provisioner) warnOfAppRights(ctx context.Context, conn *pgx.Conn, env Environment) {
 	if p.hasCheckedRights || env.Migration.Name == "" {
 		return

@@ -39,11 +39,6 @@ func (e *entryPoint) bootstrap(ctx context.Context, enroller Enroller, cfg confi
 // checkRolesOfNewCluster returns an error if env names a role for migrations, but the application's role could still
 // create objects.
 func checkRolesOfNewCluster(env Environment, major int) error {
-	if env.isMigrationPasswordMissing() {
-		return message.Errorf("cannot create a cluster without a password for role %s:"+
-			"\nHINT: create the file that MATRIARCH_MIGRATION_PASSWORD_FILE names; with Helm, add the key "+
-			"migration-password to the Secret", env.Migration.Name)
-	}
 	if env.Migration.Name != "" && env.UsesCitus && major < 15 {
 		return message.Errorf("cannot reserve CREATE for role %s, because PostgreSQL 14 grants it to every role on "+
 			"a new worker:"+

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io/fs"
 	"maps"
 	"net"
 	"os"
@@ -38,7 +37,7 @@ type Environment struct {
 	ClientNames  []string // further host names under which clients reach the node
 	Database     string
 	App          Login  // The name is empty if no role is created.
-	Migration    Login  // The password is empty if its file is missing, as in a cluster of version 0.2.0.
+	Migration    Login  // The name is empty if App may create objects.
 	Declaration  string // the text of the file, which may be invalid
 	WALVolume    Volume // empty if the WAL is on the main volume
 	CACopyFile   string // empty if no gateway needs a copy of the CA's certificate
@@ -257,18 +256,17 @@ func (v *variables) readDeclaration() string {
 }
 
 func (v *variables) readLogins() (app, migration Login) {
-	app = v.readLogin("APP", false)
-	migration = v.readLogin("MIGRATION", true)
+	app = v.readLogin("APP")
+	migration = v.readLogin("MIGRATION")
 	if migration.Name != "" {
 		v.require(app.Name != "", "MIGRATION_USER", "needs MATRIARCH_APP_USER")
-		v.require(app.Name != migration.Name || migration.Password == "", "MIGRATION_USER",
-			"must differ from MATRIARCH_APP_USER")
+		v.require(app.Name != migration.Name, "MIGRATION_USER", "must differ from MATRIARCH_APP_USER")
 	}
 	return app, migration
 }
 
 // readLogin reads the variables PREFIX_USER and PREFIX_PASSWORD_FILE.
-func (v *variables) readLogin(prefix string, allowsMissingFile bool) Login {
+func (v *variables) readLogin(prefix string) Login {
 	user, file := prefix+"_USER", prefix+"_PASSWORD_FILE"
 	login := Login{Name: v.read(user)}
 	if login.Name == "" {
@@ -277,28 +275,14 @@ func (v *variables) readLogin(prefix string, allowsMissingFile bool) Login {
 	}
 	v.require(sqlNamePattern.MatchString(login.Name), user, "%q must consist of a-z, 0-9 and _", login.Name)
 	v.require(!reservedRoles.MatchString(login.Name), user, "role name %q is reserved", login.Name)
-	if path := v.unread[file]; allowsMissingFile && path != "" {
-		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-			v.read(file)
-			return login
-		}
-	}
 	login.Password = v.readFile(file, "the password of "+variablePrefix+user)
 	v.require(login.Password == "" || passwordPattern.MatchString(login.Password), file,
 		"the password must be one line of printable ASCII characters")
 	return login
 }
 
-// isMigrationPasswordMissing reports whether the role for migrations is named, but has no password.
-func (e Environment) isMigrationPasswordMissing() bool {
-	return e.Migration.Name != "" && e.Migration.Password == ""
-}
-
 // roles returns the names of the roles.
 func (e Environment) roles() declaration.Roles {
-	if e.isMigrationPasswordMissing() {
-		return declaration.Roles{AppUser: e.App.Name, OptionalMigrationUser: e.Migration.Name}
-	}
 	return declaration.Roles{AppUser: e.App.Name, MigrationUser: e.Migration.Name}
 }
 

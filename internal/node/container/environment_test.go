@@ -9,7 +9,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"matriarch/internal/config"
 	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/util/errlist"
 )
@@ -88,9 +87,12 @@ func TestParseEnvironment(t *testing.T) {
 
 func TestSecretsWithoutMigrationPassword(t *testing.T) {
 	t.Chdir(t.TempDir())
+	common := []string{
+		"MATRIARCH_PEERS=a", "MATRIARCH_CLUSTER_SECRET_FILE=cluster-secret",
+		"MATRIARCH_APP_USER=app", "MATRIARCH_APP_PASSWORD_FILE=app-password",
+	}
 	parse := func(more ...string) Environment {
-		e, err := ParseEnvironment(append(more, "MATRIARCH_PEERS=a", "MATRIARCH_CLUSTER_SECRET_FILE=cluster-secret",
-			"MATRIARCH_APP_USER=app", "MATRIARCH_APP_PASSWORD_FILE=app-password"), "a")
+		e, err := ParseEnvironment(append(more, common...), "a")
 		require.NoError(t, err)
 		return e
 	}
@@ -103,8 +105,6 @@ func TestSecretsWithoutMigrationPassword(t *testing.T) {
 
 	must(t, os.Remove("migration-password"))
 	must(t, CreateSecrets("."))
-	e := parse(second...)
-	require.Equal(t, declaration.Roles{AppUser: "app", OptionalMigrationUser: "migrator"}, e.roles())
-	require.Equal(t, parse().digestFiles(), e.digestFiles())
-	require.ErrorContains(t, new(entryPoint).bootstrap(t.Context(), nil, config.Default(), e), "without a password")
+	_, err := ParseEnvironment(append(second, common...), "a")
+	require.ErrorContains(t, err, "MATRIARCH_MIGRATION_PASSWORD_FILE")
 }

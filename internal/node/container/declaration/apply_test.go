@@ -46,16 +46,6 @@ func TestRevokedRightsStayRevoked(t *testing.T) {
 	}
 }
 
-func TestLostMigrationPasswordGivesTheApplicationNoRights(t *testing.T) {
-	p := pgtest.Primary(t)
-	p.SQL("CREATE ROLE app; CREATE ROLE migrator")
-	p.Must(p.Sessions.WithConn(p.Ctx(), "grant privileges", func(c *pgx.Conn) error {
-		return Roles{AppUser: "app", OptionalMigrationUser: "migrator"}.prepareDatabase(p.Ctx(), c, "postgres", false)
-	}))
-	p.SQL(`DO $$ BEGIN ASSERT has_database_privilege('migrator', 'postgres', 'CREATE');
-		ASSERT NOT has_database_privilege('app', 'postgres', 'CREATE'); END $$`)
-}
-
 func TestFurtherDatabaseHasTheSameRights(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE ROLE app; CREATE ROLE migrator; GRANT CREATE ON SCHEMA public TO PUBLIC")

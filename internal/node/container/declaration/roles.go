@@ -18,18 +18,7 @@ import (
 // is a role for migrations, only that role may, and the application's role only reads and writes rows.
 type Roles struct {
 	AppUser       string // empty if no role is created
-	MigrationUser string `json:",omitempty"` // Without this role, a declaration has the digest of version 0.2.0.
-	// OptionalMigrationUser replaces MigrationUser while that role has no password. It counts only if it exists.
-	OptionalMigrationUser string `json:"-"`
-}
-
-// resolve returns the roles that count on the server of c. The loss of a password thus gives AppUser no rights.
-func (r Roles) resolve(ctx context.Context, c *pgx.Conn) (Roles, error) {
-	found, err := c.Exec(ctx, "SELECT FROM pg_roles WHERE rolname = $1", r.OptionalMigrationUser)
-	if found.RowsAffected() > 0 && r.OptionalMigrationUser != r.AppUser {
-		r.MigrationUser = r.OptionalMigrationUser
-	}
-	return r, err
+	MigrationUser string `json:",omitempty"` // empty if AppUser may create objects
 }
 
 // ListWithPasswords returns the roles that get their passwords from the container's files.
@@ -43,10 +32,6 @@ func (r Roles) owner() string { return cmp.Or(r.MigrationUser, r.AppUser) }
 // Create creates the roles that are missing on a group's primary. On the coordinator, it also grants them their rights
 // in the named database, to which c must be connected. A role that exists keeps its rights.
 func (r Roles) Create(ctx context.Context, c *pgx.Conn, database string, group fsm.GroupID) error {
-	r, err := r.resolve(ctx, c)
-	if err != nil {
-		return err
-	}
 	rows, _ := c.Query(ctx, `SELECT name FROM unnest($1::text[]) name
 		WHERE name <> '' AND name NOT IN (SELECT rolname FROM pg_roles)`, []string{r.AppUser, r.MigrationUser})
 	missing, err := pgx.CollectRows(rows, pgx.RowTo[string])
@@ -67,10 +52,10 @@ func (r Roles) Create(ctx context.Context, c *pgx.Conn, database string, group f
 
 // prepareDatabase gives the roles their rights in the database of the coordinator's session c, also on the workers.
 func (r Roles) prepareDatabase(ctx context.Context, c *pgx.Conn, database string, isMain bool) error {
-	r, err := r.resolve(ctx, c)
+	var err error
 	switch {
-	case err != nil || r.AppUser == "":
-		return err
+	case r.AppUser == "":
+		return nil
 	case isMain:
 		err = r.Create(ctx, c, database, 0)
 	default:
