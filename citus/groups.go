@@ -32,8 +32,7 @@ type RebalanceOptions struct {
 	// neither a primary key nor a replica identity. A logical move fails through a connection pooler that does not
 	// support the replication protocol.
 	Mode string `json:"mode,omitempty"`
-	// Parallel lets Citus copy several reference tables, and move several shards of a colocation group, at once. It
-	// needs protocol 3.
+	// Parallel lets Citus copy several reference tables, and move several shards of a colocation group, at once.
 	Parallel bool `json:"parallel,omitempty"`
 }
 

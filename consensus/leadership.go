@@ -32,6 +32,9 @@ type Leadership struct {
 // Propose appends a command to the Raft log, only if this node still leads in l.Term, and returns the command's result.
 // ErrNoLeader means that the command was not applied. ErrUnknownOutcome means that it may have been applied.
 func (l Leadership) Propose(ctx context.Context, c fsm.Command) (fsm.Result, error) {
+	if err := l.t.n.awaitMigration(ctx); err != nil {
+		return fsm.Result{}, fmt.Errorf("could not commit %s to the cluster state: %w", c.Kind(), err)
+	}
 	data, err := l.t.n.encodeProposal(c, "")
 	if err != nil {
 		return fsm.Result{}, fmt.Errorf("could not commit %s to the cluster state: %w", c.Kind(), err)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/transport"
 )
@@ -325,4 +327,36 @@ func cpuTime(b *testing.B) time.Duration {
 	var u syscall.Rusage
 	require.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+}
+
+// TestOnlyTheMigrationChangesAnOldCluster checks that no entry reaches a node that would drop its newer fields.
+func TestOnlyTheMigrationChangesAnOldCluster(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		h.protocol = fsm.OldestProtocol - 1
+		l := h.bootstrap("a", h.addr("a", 0), fsm.DefaultSettings())
+		h.eventually(5*time.Second, "a leader", l.isLeading)
+		put := fsm.TokenPut{Token: fsm.Token{ID: "new", Uses: 1}}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		_, err := l.Submit(ctx, put)
+		require.ErrorContains(t, err, "not migrated")
+		_, err = Leadership{t: l.term.Load()}.Propose(ctx, put)
+		require.ErrorContains(t, err, "not migrated")
+		_, err = l.Keepalive(t.Context(), lease.Keepalive{Node: "a", Report: fsm.Report{State: fsm.StateStreaming}})
+		require.NoError(t, err)
+
+		var waiting sync.WaitGroup
+		waiting.Go(func() { _, _ = l.Submit(t.Context(), put) })
+		time.Sleep(time.Second)
+		require.False(t, l.hasToken("new"))
+		require.Empty(t, l.State().Nodes["a"].Report.State)
+		for _, c := range []fsm.Command{
+			fsm.NodePut{Node: node("a", l.addr, 0)}, fsm.ProtocolSet{Version: fsm.OldestProtocol},
+		} {
+			res, err := l.SubmitMigration(t.Context(), c)
+			require.NoError(t, errors.Join(err, res.Err()))
+		}
+		waiting.Wait()
+		require.True(t, l.hasToken("new"))
+	})
 }

@@ -45,6 +45,27 @@ const (
 // share one request ID, so the command is applied at most once. The error is ErrNoLeader, ErrUnknownOutcome, or the
 // leader's refusal of a request that is not allowed.
 func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
+	if err := n.awaitMigration(ctx); err != nil {
+		return fsm.Result{}, fmt.Errorf("could not change the cluster state: %w", err)
+	}
+	return n.SubmitMigration(ctx, c)
+}
+
+// awaitMigration waits while the cluster needs a migration. Until then, an old program may apply the log, and would
+// drop the fields that it does not know.
+func (n *Node) awaitMigration(ctx context.Context) error {
+	for s := n.State(); s.NeedsMigration(); {
+		var err error
+		if s, err = n.Wait(ctx, s.Index+1); err != nil {
+			return fmt.Errorf("%w (the cluster state of an older release is not migrated yet)", ErrNoLeader)
+		}
+	}
+	return nil
+}
+
+// SubmitMigration is like Submit, but does not wait for the cluster's migration. Every release must read the command in
+// the same way, or stop at it.
+func (n *Node) SubmitMigration(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	data, err := n.encodeProposal(c, rand.Text())
 	if newer, ok := errors.AsType[*fsm.ProtocolError](err); ok {
 		return newer.Refusal(), nil

@@ -43,39 +43,6 @@ func Inspect(dir string) (s *fsm.State, index, term uint64, err error) {
 	return r.newest, r.last.index, r.last.term, nil
 }
 
-// HasTooOldProtocol reports whether a stopped node's log shows an active protocol version below fsm.OldestProtocol. A
-// log that a Raft leader has yet to fill shows only the cluster's past, so it does not count. Neither does an
-// unreadable log, which Open reports. HasTooOldProtocol changes nothing.
-func HasTooOldProtocol(dir, watermarkFile string, self fsm.NodeID, incarnation uint64) bool {
-	if readSnapshotProtocol(dir) >= fsm.OldestProtocol {
-		return false // The version never decreases. A primary's lease is running, so the log is not read twice.
-	}
-	s, index, _, err := Inspect(dir)
-	if err != nil || s.Cluster.ActiveProtocol >= fsm.OldestProtocol {
-		return false
-	}
-	_, hasOwnJoin := s.Nodes[self]
-	applied, err := loadWatermark(watermarkFile, incarnation)
-	return err == nil && hasOwnJoin && index >= applied.index
-}
-
-// readSnapshotProtocol returns the active protocol version in a stopped node's newest snapshot, or 0 if there is no
-// readable snapshot.
-func readSnapshotProtocol(dir string) int {
-	if _, err := os.Stat(filepath.Join(dir, snapshotDir)); err != nil {
-		return 0 // openSnapshots would create the directory.
-	}
-	snaps, err := openSnapshots(dir, hclog.NewNullLogger())
-	if err != nil {
-		return 0
-	}
-	r, err := replay(raft.NewInmemStore(), snaps, 0)
-	if err != nil {
-		return 0
-	}
-	return r.newest.Cluster.ActiveProtocol
-}
-
 // Recover makes a stopped node the only voter of its cluster, and treats its whole log as committed. The caller must
 // increment the incarnation (the count of such recoveries) in the node's identity. The new incarnation enters the
 // replicated state when the node first leads. All other nodes must join again.

@@ -256,7 +256,7 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup) {
 	}
 	s, reports := t.n.State(), map[fsm.NodeID]fsm.Report{}
 	for id, k := range batch {
-		if isReportUrgent(s, k) || t.isProgressDue(s, k) {
+		if !s.NeedsMigration() && (isReportUrgent(s, k) || t.isProgressDue(s, k)) { // See awaitMigration.
 			if !k.Report.EqualIgnoringProgress(s.Nodes[id].Report) {
 				changed = append(changed, k.Group)
 			}

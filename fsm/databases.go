@@ -60,8 +60,7 @@ func parseDatabases(list string) (names []string, err error) {
 	return names, nil
 }
 
-// checkProtocolAllowsDatabases refuses a new value of the setting databases that the nodes of protocol 2 would refuse,
-// as long as such nodes may apply the log. They know only plain names, and no quotes.
+// checkProtocolAllowsDatabases replays the refusals of protocol 2, whose setting databases had only plain names.
 func (s *State) checkProtocolAllowsDatabases(list string) Result {
 	const since = 3
 	if s.Cluster.ActiveProtocol >= since || list == "" {

@@ -37,7 +37,7 @@ func TestParseDatabases(t *testing.T) {
 	}
 }
 
-// Until protocol 3 is active, a node must accept exactly the lists that a node of protocol 2 accepts.
+// A stored entry of protocol 2 must have the result that it had on a node of that protocol.
 func TestUnusualDatabaseNamesNeedProtocol3(t *testing.T) {
 	for _, tc := range []struct {
 		from, to        []string

@@ -71,7 +71,7 @@ type Group struct {
 	Grants     []Grant   `json:"grants"` // oldest first
 	// FalseStandby is set while the primary may acknowledge commits that no standby has, because of a false standby.
 	// It is cleared when another postmaster gets the lease.
-	FalseStandby *FalseStandby `json:"false_standby,omitempty" since:"3"`
+	FalseStandby *FalseStandby `json:"false_standby,omitempty"`
 	// InheritedSync is nil once the group has left the synchronous standbys that it had under Patroni.
 	InheritedSync *InheritedSync `json:"inherited_sync,omitempty"`
 	// UndoSuccessor is the standby that the undo of a takeover has chosen to replace a lost primary.

@@ -286,8 +286,6 @@ type RecordTermination struct {
 // Kind implements Command.
 func (RecordTermination) Kind() string { return "record_termination" }
 
-func (RecordTermination) since() int { return 3 }
-
 func (c RecordTermination) apply(e transition) Result {
 	if n, isMember := e.Nodes[c.Node]; isMember && !n.IsArbiter() {
 		event := Event{Kind: EventTerminated, Node: n.ID, Subject: c.Database, Detail: c.Transaction}

@@ -121,7 +121,7 @@ type Proxy struct {
 	// Address is the host:port at which clients reach the primary of group 0. It may be empty.
 	Address string `json:"address,omitempty"`
 	// StandbyAddress is the host:port at which clients reach the standbys of group 0, and no others. It may be empty.
-	StandbyAddress string `json:"standby_address,omitempty" since:"3"`
+	StandbyAddress string `json:"standby_address,omitempty"`
 }
 
 // proxyAddressPattern excludes socket directories and lists of hosts, which libpq would accept as a host.

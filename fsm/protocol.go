@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"matriarch/internal/util/message"
 )
 
 func init() { register(sanitizeText, ProtocolSet{}) }
@@ -16,26 +14,20 @@ func init() { register(sanitizeText, ProtocolSet{}) }
 // log and their fields.
 const Protocol = 4
 
-// OldestProtocol is the oldest active protocol version with which this binary runs. The commands still apply as they
-// did under protocol 1, because the Raft log of an upgraded cluster may begin with entries of that time.
-const OldestProtocol = 2
+// OldestProtocol is the protocol version of the previous release, the oldest one that may run beside this binary. A
+// cluster with a lower active version is migrated before it makes any other change. Only the apply methods may test for
+// such a version, because stored log entries must keep the meaning that they had when they were committed.
+const OldestProtocol = 3
 
-// ErrProtocolTooOld refuses a cluster whose active protocol version is below OldestProtocol.
-var ErrProtocolTooOld = message.Errorf("the cluster has not finished its upgrade from matriarch 0.1.0, which this "+
-	"release does not support:\nHINT: %s", finishUpgradeHint)
-
-// ErrLocalProtocolTooOld is ErrProtocolTooOld for a stopped node, which may have missed the end of the upgrade.
-var ErrLocalProtocolTooOld = message.Errorf("this node's copy of the cluster state shows an unfinished upgrade from "+
-	"matriarch 0.1.0, which this release does not support:\nDETAIL: nothing was changed;\nHINT: %s. If it already "+
-	"says so, start this node once with 0.2.0, so that it catches up", finishUpgradeHint)
-
-const finishUpgradeHint = "run 0.2.0 on every node, and then 'matriarch upgrade finish', until 'matriarch upgrade " +
-	"status' says that the cluster uses protocol version 2"
+// NeedsMigration reports whether the cluster's active protocol version is below OldestProtocol.
+func (s *State) NeedsMigration() bool {
+	return s.Cluster.ActiveProtocol > 0 && s.Cluster.ActiveProtocol < OldestProtocol
+}
 
 // This file lets binaries of two releases apply one Raft log during a rolling upgrade (design/raft.md#versions).
 //
 // A release that adds a command or a field raises Protocol and marks the addition. A new field gets a tag such as
-// `since:"3"`, and a new command implements the interface versioned. The zero value of a new field must mean what
+// `since:"4"`, and a new command implements the interface versioned. The zero value of a new field must mean what
 // earlier versions did, and must be omitted from JSON.
 //
 // Nothing newer than Cluster.ActiveProtocol enters the Raft log. The manual calls this version the gate. An operator

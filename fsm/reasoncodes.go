@@ -365,7 +365,7 @@ var (
 // These codes explain why Matriarch waits for an operator. Their messages name the command to run.
 //
 // The ByHand codes get the node twice, and ReasonFailoverOff gets the group twice. That only keeps their stored form,
-// which nodes of 0.2.0 word by position.
+// whose arguments are read by position.
 var (
 	ReasonAcceptLossByHand = coded.Declare3(reasonCode("accept_loss_by_hand"), func(
 		group arg[GroupLabel], candidate arg[coded.Node], node arg[string],

@@ -248,7 +248,7 @@ type SyncOverridden struct {
 	Group GroupID `json:"group"`
 	Epoch Epoch   `json:"epoch"` // the epoch under which the primary ran
 	// FalseStandby is set if the cause was a false standby instead of the parameter's value.
-	FalseStandby *FalseStandby `json:"false_standby,omitempty" since:"3"`
+	FalseStandby *FalseStandby `json:"false_standby,omitempty"`
 }
 
 // Kind implements Command.

@@ -103,7 +103,6 @@ func TestFalseStandbyLastsUntilAnotherPostmasterHasTheLease(t *testing.T) {
 		proposeSync(1, set), confirmSync(1, set))
 	require.Equal(t, cdc, s.Groups[0].FalseStandby)
 	require.Equal(t, []SyncSet{{}, set}, s.Groups[0].SyncSetsForElection())
-	require.Equal(t, 3, RequiredProtocol(found(&FalseStandby{})))
 
 	last, _ := s.Groups[0].LastGrant()
 	stopped, _ := applyAll(t, s, Release{Epoch: ep(1), Timeline: last.Timeline, LSN: 100})

@@ -273,30 +273,15 @@ func CheckJoin(ctx context.Context, network Network, addr string, token pki.Toke
 	if err := checkNotExpired(token, "token create"); err != nil {
 		return fmt.Errorf("could not join: %w", err)
 	}
-	addr, err := sendJoinCheck(ctx, network, addr, token, req)
+	req.TokenID = token.ID
+	req.Secret = token.Secret
+	req.Protocol = JoinProtocol
+	addr, err := sendWithToken(ctx, network, addr, token, "/check-join", req, nil)
 	e, isAnswer := errors.AsType[*Error](err)
 	if isAnswer && e.Code == CodeRefused || errors.Is(err, ErrRefused) || errors.Is(err, ErrFingerprint) {
 		return fmt.Errorf("could not join through %s: %w", addr, err)
 	}
 	return nil
-}
-
-// WouldAdmit reports whether the cluster confirms that it has no objection to the request. It does not use up the
-// token.
-func WouldAdmit(ctx context.Context, network Network, addr string, token pki.Token, req JoinRequest) bool {
-	if token.Expired(time.Now()) {
-		return false
-	}
-	_, err := sendJoinCheck(ctx, network, addr, token, req)
-	return err == nil
-}
-
-// sendJoinCheck asks the cluster for its objections to a join. It returns the last address that it contacted.
-func sendJoinCheck(ctx context.Context, network Network, addr string, t pki.Token, req JoinRequest) (string, error) {
-	req.TokenID = t.ID
-	req.Secret = t.Secret
-	req.Protocol = JoinProtocol
-	return sendWithToken(ctx, network, addr, t, "/check-join", req, nil)
 }
 
 // checkNotExpired returns an error if the token has expired. The argument createCommand is the matriarch subcommand

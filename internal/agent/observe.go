@@ -156,7 +156,7 @@ func (a *Agent) observeServer(ctx context.Context, s *fsm.State, leaseDependsOnI
 	previous := a.observed
 	a.observed = a.cfg.Observer.Observe(ctx, a.control.topology(s))
 	a.observed.At = time.Now()
-	a.overrides.noticeFalseStandby(s, a.control.group(s), a.observed.FalseStandby)
+	a.overrides.noticeFalseStandby(a.control.group(s), a.observed.FalseStandby)
 	a.commitsMayHang.Store(showsStall(previous, a.observed) || hasUnhealthySyncStandby(s, a.control.group(s)))
 	if a.observed.PG.Reachable {
 		a.starter.onServerReachable()

@@ -53,15 +53,11 @@ func (o *syncOverrideTracker) noticeResets(resets uint64, status decide.Sentinel
 }
 
 // noticeFalseStandby notes a false standby that an observation has found. The argument found may be nil.
-func (o *syncOverrideTracker) noticeFalseStandby(s *fsm.State, g fsm.Group, found *fsm.FalseStandby) {
+func (o *syncOverrideTracker) noticeFalseStandby(g fsm.Group, found *fsm.FalseStandby) {
 	if !found.IsNewTo(g) || found.Role == "" && o.hasPendingFalseStandby(g.Epoch) {
 		return
 	}
-	record := fsm.SyncOverridden{Group: g.ID, Epoch: g.Epoch, FalseStandby: found}
-	if fsm.RequiredProtocol(record) > s.Cluster.ActiveProtocol {
-		record.FalseStandby = nil
-	}
-	o.pendingFalseStandby.Store(&record)
+	o.pendingFalseStandby.Store(&fsm.SyncOverridden{Group: g.ID, Epoch: g.Epoch, FalseStandby: found})
 }
 
 func (o *syncOverrideTracker) hasPendingFalseStandby(e fsm.Epoch) bool {

@@ -7,7 +7,6 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
-	"matriarch/internal/ops"
 	"matriarch/transport/rpc"
 )
 
@@ -76,7 +75,7 @@ type Request struct {
 	Database string                 `json:"database,omitempty"` // empty: all managed databases
 	Group    fsm.GroupID            `json:"group,omitempty"`
 	Options  citus.RebalanceOptions `json:"options,omitzero"`
-	// OtherGroups are drained together with Group, or accept shards again with it. They need protocol 3.
+	// OtherGroups are drained together with Group, or accept shards again with it.
 	OtherGroups []fsm.GroupID `json:"other_groups,omitempty"`
 	// DropCopies allows the removal of a group to drop those of its shard placements that have a replica in another
 	// group.
@@ -93,23 +92,6 @@ type Request struct {
 
 // ListGroups returns Group and OtherGroups.
 func (r Request) ListGroups() []fsm.GroupID { return append([]fsm.GroupID{r.Group}, r.OtherGroups...) }
-
-// checkProtocol refuses a request with a field that the nodes of an earlier release would ignore.
-func (r Request) checkProtocol(s *fsm.State) error {
-	const since = 3
-	tooNew := fsm.ProtocolError{Required: since, Active: s.Cluster.ActiveProtocol}
-	switch {
-	case tooNew.Active >= since:
-		return nil
-	case r.Options.Parallel:
-		tooNew.Kind = "--parallel"
-	case len(r.OtherGroups) > 0:
-		tooNew.Kind = "several groups in one drain"
-	default:
-		return nil
-	}
-	return ops.Refusef("%v", tooNew.Refusal().Err())
-}
 
 // Answer is the result of an RPC for Citus in one database. Each RPC sets only the fields that apply to it.
 type Answer struct {

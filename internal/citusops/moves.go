@@ -117,9 +117,6 @@ func PlanRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) (p MovePla
 		}
 	}
 	st, err := r.Client.Cluster(ctx)
-	if err == nil {
-		err = request.checkProtocol(st.State)
-	}
 	if err != nil {
 		return p, err
 	}
@@ -145,9 +142,7 @@ func notifyOfPlanning(r *ops.Runner) (done func()) {
 
 // PlanDrain prepares to move all shards away from the worker groups, of which there must be at least one. After the
 // drain, Citus places no new shards there.
-func PlanDrain(
-	ctx context.Context, r *ops.Runner, s *fsm.State, groups []fsm.GroupID, o MoveOptions,
-) (MovePlan, error) {
+func PlanDrain(ctx context.Context, r *ops.Runner, s *fsm.State, groups []fsm.GroupID, o MoveOptions) MovePlan {
 	p := MovePlan{
 		MissingSlots: listMissingSlots(s, groups), Unprotected: listUnprotected(s, groups),
 
@@ -156,7 +151,7 @@ func PlanDrain(
 	for _, id := range groups {
 		p.UnreadSlots = append(p.UnreadSlots, r.FetchUnreadSlots(ctx, s, id)...)
 	}
-	return p, p.request.checkProtocol(s)
+	return p
 }
 
 func newDrainRequest(groups []fsm.GroupID, o MoveOptions) Request {
@@ -190,13 +185,8 @@ func (p MovePlan) Run(ctx context.Context) (Answers, error) {
 
 // CheckDrain is the dry run of draining the worker groups' shards, or of undoing a drain if undo is set. It returns an
 // error if the request would be refused, and changes nothing.
-func CheckDrain(
-	ctx context.Context, r *ops.Runner, s *fsm.State, groups []fsm.GroupID, o MoveOptions, undo bool,
-) error {
+func CheckDrain(ctx context.Context, r *ops.Runner, groups []fsm.GroupID, o MoveOptions, undo bool) error {
 	request := newDrainRequest(groups, o)
-	if err := request.checkProtocol(s); err != nil {
-		return err
-	}
 	request.DryRunOf = DrainGroup.Name
 	if undo {
 		request.DryRunOf = UndrainGroup.Name
@@ -208,12 +198,8 @@ func CheckDrain(
 }
 
 // Undrain allows Citus to place shards on drained worker groups again.
-func Undrain(ctx context.Context, r *ops.Runner, s *fsm.State, groups []fsm.GroupID, o MoveOptions) error {
-	request := newDrainRequest(groups, o)
-	if err := request.checkProtocol(s); err != nil {
-		return err
-	}
-	_, err := callLeader(ctx, r, UndrainGroup, request)
+func Undrain(ctx context.Context, r *ops.Runner, groups []fsm.GroupID, o MoveOptions) error {
+	_, err := callLeader(ctx, r, UndrainGroup, newDrainRequest(groups, o))
 	return err
 }
 

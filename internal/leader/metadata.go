@@ -384,7 +384,7 @@ func (l *Leader) submitTerminations(ctx context.Context, lead Leadership) {
 					c.Node = n.ID
 				}
 			}
-			_, _ = lead.Submit(ctx, c) // The log has it too, and a cluster of protocol 2 refuses the command.
+			_, _ = lead.Submit(ctx, c) // The log has it too.
 		}
 	}
 }

@@ -45,8 +45,10 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 		n.credentials.Keeper.Wake()
 	}
 	self := n.Env.Self.NodeID
-	wasDisplaced := prev.Nodes[self].Postgres != next.Nodes[self].Postgres
-	if wasDisplaced || len(prev.Nodes) != len(next.Nodes) || !slices.Equal(env.PeersOf(prev), env.PeersOf(next)) {
+	// Another node changes this node's record when it takes over its address, or migrates the cluster.
+	wasChanged := prev.Nodes[self].Postgres != next.Nodes[self].Postgres ||
+		prev.Nodes[self].Protocol != next.Nodes[self].Protocol
+	if wasChanged || len(prev.Nodes) != len(next.Nodes) || !slices.Equal(env.PeersOf(prev), env.PeersOf(next)) {
 		n.member.Refresh()
 	}
 	n.emitEvents(prev, next)

@@ -39,6 +39,7 @@ import (
 	"matriarch/internal/majorupgrade"
 	"matriarch/internal/node/handlers"
 	"matriarch/internal/node/membership"
+	"matriarch/internal/node/migration"
 	"matriarch/internal/node/process"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/proxy/routing"
@@ -149,7 +150,7 @@ func newNode(
 	n.events, n.startedAt = metrics.Events{Log: log, Metrics: n.metrics}, time.Now()
 	base := handlers.BaseNode{Env: n.Env, Member: n.member, ConfigFile: file}
 	if cfg.Node.Arbiter {
-		return n, n.wireArbiter(base)
+		return n, n.wireArbiter(ctx, base)
 	}
 	return n, n.wireDatabaseNode(ctx, base, pendingRestart)
 }
@@ -186,7 +187,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 		StateDir: e.Config.StateDir, ServerLog: pgcfg.ServerLogFile, Server: n.pg.Host.Account, Log: e.Log,
 	}
 	n.versions = citusjob.NewMonitor(e, n.pg)
-	if err := n.openPorts(n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
+	if err := n.openPorts(ctx, n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
 		return err
 	}
 	n.credentials = certificates.NewManager(e, n.pg, n.member.Refresh)
@@ -271,7 +272,7 @@ func (n *node) wireServices() {
 
 // wireArbiter creates the components of a node that only votes in Raft. Such a node has no PostgreSQL, no proxy and
 // none of the cluster's secrets.
-func (n *node) wireArbiter(base handlers.BaseNode) error {
+func (n *node) wireArbiter(ctx context.Context, base handlers.BaseNode) error {
 	e := n.Env
 	if err := certificates.CheckNoSecrets(e.Dir); err != nil {
 		return err
@@ -280,7 +281,7 @@ func (n *node) wireArbiter(base handlers.BaseNode) error {
 		Self: e.Self.NodeID, Report: agent.ArbiterReport, Log: e.Log, OnRound: n.systemd.ResetWatchdog,
 	}
 	local := &handlers.Arbiter{BaseNode: base, Agent: n.arbiter}
-	if err := n.openPorts(local, pgformat.KeyPair{}); err != nil {
+	if err := n.openPorts(ctx, local, pgformat.KeyPair{}); err != nil {
 		return err
 	}
 	n.arbiter.Control = control{e.Consensus, e, n.site}
@@ -324,7 +325,8 @@ func (n *node) openManager(cfg host.Config) (err error) {
 }
 
 // openPorts opens the HTTP port and the peer port. It tries both, so that one error names every port that is in use.
-func (n *node) openPorts(local admin.Node, cert pgformat.KeyPair) (err error) {
+// It then refuses to continue beside a node of an old release.
+func (n *node) openPorts(ctx context.Context, local admin.Node, cert pgformat.KeyPair) (err error) {
 	var interimRole func() (takeover.Role, bool)
 	if n.takeover != nil {
 		interimRole = n.takeover.InterimRole
@@ -334,7 +336,10 @@ func (n *node) openPorts(local admin.Node, cert pgformat.KeyPair) (err error) {
 		n.http.Resume(n.httpSocket)
 		err = n.http.Bind()
 	}
-	return errors.Join(err, n.openPeerPort())
+	if err = errors.Join(err, n.openPeerPort()); err != nil {
+		return err
+	}
+	return migration.New(n.Env).CheckPeers(ctx)
 }
 
 // openPeerPort opens the port for connections between nodes, and starts this node's Raft instance.
@@ -515,11 +520,10 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return n.rpc.Serve(n.Env.Mux.Listener(transport.KindRPC)) })
 	g.Go(func() error { return n.join.Serve(n.Env.Mux.Listener(transport.KindJoin)) })
 	g.Go(func() error { return n.users.Serve(n.Env.Mux.Listener(transport.KindUser)) })
-	g.Go(func() error { return checkActiveProtocol(ctx, n.Env.Consensus.Read) })
 	n.http.Start(ctx, g)
 	startLoops(ctx, g, n.member.MaintainRecords, n.member.AnnounceStart, n.member.WatchForDuplicate,
 		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run, n.restartForIncarnation,
-		n.prefetchAddresses)
+		n.prefetchAddresses, migration.New(n.Env).Run)
 }
 
 // prefetchAddresses keeps the addresses of the Raft voters and of the group's members known. A node first connects to

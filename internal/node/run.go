@@ -10,8 +10,6 @@ import (
 	"syscall"
 	"time"
 
-	"matriarch/consensus"
-	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/api/httpport"
 	"matriarch/internal/backup/pastcopy"
@@ -48,9 +46,6 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 		log.Debug("could not set the timer slack", "error", err)
 	}
 	process.RaisePriority(ctx, log)
-	if hasTooOldProtocol(cfg) {
-		return fsm.ErrLocalProtocolTooOld
-	}
 	checked := preflight.Check(ctx, cfg, preflight.Options{IsAgentStart: true})
 	if len(checked.Fatal) > 0 {
 		return fmt.Errorf("%s: %w", file, checked.Err())
@@ -96,23 +91,6 @@ func removeAbandonedCopy(ctx context.Context, cfg config.Config, log *slog.Logge
 			log.Warn("could not delete an abandoned restored copy", "error", err)
 		})
 	}
-}
-
-// hasTooOldProtocol reports whether the node's state shows a protocol version that this release no longer supports.
-func hasTooOldProtocol(cfg config.Config) bool {
-	dir := statedir.Dir(cfg.StateDir)
-	id, err := dir.Load() // newNode reports the error.
-	return err == nil && consensus.HasTooOldProtocol(cfg.RaftDir, dir.WatermarkFile(), id.NodeID, id.Incarnation)
-}
-
-// checkActiveProtocol waits until the node has caught up with a Raft leader, and then refuses a protocol version that
-// is too old. The check at the start cannot see that version if the node's log is empty or incomplete.
-func checkActiveProtocol(ctx context.Context, readState func(context.Context) (*fsm.State, error)) error {
-	s, err := readState(ctx) // An error means that the node is ending.
-	if err == nil && s.Cluster.ActiveProtocol > 0 && s.Cluster.ActiveProtocol < fsm.OldestProtocol {
-		return fsm.ErrProtocolTooOld
-	}
-	return nil
 }
 
 // restartOrExit closes a node whose jobs have ended with err, and starts the program again if that was requested.

@@ -42,7 +42,7 @@ func (p participant) checkpoint(ctx context.Context) (at admin.Position, err err
 	case !o.Reachable:
 		return at, errors.New("PostgreSQL is not responding: " + o.Reason)
 	case o.InRecovery:
-		return admin.Position{LSN: o.ReceiveLSN, Standby: true, Streaming: o.Receiver != nil}, nil
+		return admin.Position{LSN: o.ReceiveLSN, Standby: true}, nil
 	}
 	return admin.Position{LSN: o.CurrentLSN}, nil
 }

@@ -90,7 +90,7 @@ func TestMixedVersions(t *testing.T) {
 func TestUpgradeFromLastRelease(t *testing.T) {
 	full.Only(t)
 	t.Parallel()
-	release := cluster.BuildRelease(t, "0.2.0", "097e4613")
+	release := cluster.BuildRelease(t, "0.3.0", "2396f259")
 	t.Run("a Citus cluster under writes", func(t *testing.T) { upgradeCitusCluster(t, release) })
 	t.Run("an unfinished earlier upgrade", func(t *testing.T) { upgradeUnfinishedCluster(t, release) })
 }
@@ -182,14 +182,15 @@ func upgradeCitusCluster(t *testing.T, release string) {
 	require.Zero(t, w.Tally(slices.Collect(maps.Keys(present))).Lost)
 }
 
-// upgradeUnfinishedCluster lets the given binary run a cluster with the protocol before its own. The current binary
-// must refuse that cluster, and accept it once the operator has followed the advice.
+// upgradeUnfinishedCluster lets the given binary run a cluster with the protocol before its own. The first node with
+// the current binary must migrate that cluster, without disturbing the others.
 func upgradeUnfinishedCluster(t *testing.T, release string) {
 	c := cluster.New(t)
 	c.Bin = release
 	first := c.NewNode("n1", 0)
 	r := first.BootstrapOnly(longLease)
 	wantExitZero(t, r)
+	c.Token = cluster.ParseToken(t, r.Out)
 	dir := statedir.Dir(first.Dir)
 	bootstrap, _, err := dir.LoadBootstrap()
 	require.NoError(t, err)
@@ -198,21 +199,117 @@ func upgradeUnfinishedCluster(t *testing.T, release string) {
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(dir.BootstrapFile(), text, 0o600))
 	restartWithBinary(c, first, release, fsm.OldestProtocol)
-	c.WaitPrimary(0)
-
-	token := cluster.ParseToken(t, r.Out)
-	second := c.NewNode("n2", 0)
-	second.UseBinary(cluster.Program(t))
-	require.Contains(t, second.JoinOnly(token, first.Peer()).Err, "has not finished its upgrade")
-	require.Len(t, c.State().Nodes, 1)
-	require.NoFileExists(t, second.Config())
-
-	mustRun(t, first, "upgrade", "finish")
-	require.Contains(t, first.CLI("upgrade", "status").Out, "cluster uses protocol version 2")
-	wantExitZero(t, second.JoinOnly(token, first.Peer()))
-	second.Start()
-	restartWithBinary(c, first, cluster.Program(t), fsm.Protocol)
+	second := c.Join(0, "n2")[0]
 	c.WaitHealthy()
+	require.True(t, c.State().NeedsMigration())
+	epoch := c.GroupState(0).Epoch
+
+	for _, n := range []*cluster.Node{second, first} {
+		restartWithBinary(c, n, cluster.Program(t), fsm.Protocol)
+		c.WaitHealthy()
+		require.Equal(t, fsm.OldestProtocol, c.State().Cluster.ActiveProtocol)
+	}
+	require.Equal(t, epoch, c.GroupState(0).Epoch)
+}
+
+// TestClusterOfFirstRelease starts a stopped cluster of release 0.1.0 with the current binary.
+func TestClusterOfFirstRelease(t *testing.T) {
+	full.Only(t)
+	needsPgBackRest(t)
+	t.Parallel()
+	release, current := cluster.BuildRelease(t, "0.1.0", "0b6dcc21"), cluster.Program(t)
+	c := cluster.New(t)
+	c.Bin = release
+	c.Bootstrap("n1", longLease)
+	late := c.Join(0, "n2", "n3")[1]
+	c.WaitHealthy()
+	first := c.WaitPrimary(0)
+	first.Exec(cluster.Database, "CREATE TABLE kept AS SELECT generate_series(1, 100) AS n")
+	mustRun(t, first, "config", "set", "backup=pgbackrest")
+	waitBackups(c, 1)
+	first.Exec(cluster.Database, "INSERT INTO kept VALUES (101)")
+	restoreTarget := time.Now()
+	first.Exec(cluster.Database, "INSERT INTO kept VALUES (102)")
+	writeSegments(first, 1)
+	snapshot := filepath.Join(c.Dir, "first-release.snapshot")
+	wantKeptData := func(t *testing.T, rows int) {
+		t.Helper()
+		primary := c.WaitPrimary(0)
+		require.Equal(t, rows, query[int](t, primary, "SELECT count(*) FROM kept"))
+		require.Equal(t, "7MB", query[string](t, primary, "SHOW work_mem"))
+		require.Contains(t, primary.CLI("user", "list").Out, "anna")
+		c.Eventually("the slot exists", func() error {
+			_, err := cluster.Query[string](primary, "postgres",
+				"SELECT slot_name::text FROM pg_replication_slots WHERE slot_name = 'consumer'")
+			return err
+		})
+		require.Equal(t, fsm.OldestProtocol, c.State().Cluster.ActiveProtocol)
+	}
+
+	c.Run("refusal beside running old nodes", func(t *testing.T) {
+		late.Interrupt()
+		late.UseBinary(current)
+		late.Start()
+		require.NotZero(t, late.WaitExit())
+		require.Contains(t, late.Log(), "older than the previous release: n1 (0.1.0), n2 (0.1.0)")
+		// The log of the stopped node ends before these changes.
+		mustRun(t, first, "config", "set", "--yes", "--force", "-p", "work_mem=7MB")
+		mustRun(t, first, "user", "add", "anna", "--role", "operator")
+		mustRun(t, first, "slots", "add", "consumer", "--type", "physical")
+		mustRun(t, first, "snapshot", "save", snapshot)
+		require.Equal(t, 1, c.State().Cluster.ActiveProtocol)
+	})
+
+	c.Run("a majority starts", func(t *testing.T) {
+		for _, n := range []*cluster.Node{c.Named("n2"), first} {
+			n.Interrupt()
+			n.UseBinary(current)
+		}
+		first.Start()
+		c.Named("n2").Start()
+		wantKeptData(t, 102)
+	})
+
+	c.Run("the last node returns", func(t *testing.T) {
+		late.UseBinary(release)
+		late.Start()
+		require.NotZero(t, late.WaitExit())
+		require.Contains(t, late.Log(), "install a newer")
+		restartWithBinary(c, late, current, fsm.Protocol)
+		c.WaitHealthy()
+	})
+
+	c.Run("failover", func(t *testing.T) {
+		old := c.WaitPrimary(0)
+		old.PowerOff()
+		c.WaitPrimary(0, old)
+		wantKeptData(t, 102)
+		old.Start()
+		c.WaitHealthy()
+	})
+
+	c.Run("snapshot", func(t *testing.T) {
+		cluster.PowerOff(t, c.Nodes...)
+		mustRun(t, first, "snapshot", "restore", snapshot, "--confirm", first.Name)
+		first.Start()
+		var token string
+		c.Eventually("the restored node creates a token", func() (err error) {
+			r := first.CLI("token", "create", "--uses", "2", "--output", "json")
+			token, err = clusterdriver.ParseToken([]byte(r.Out), nil)
+			return err
+		})
+		for _, n := range others(c.Nodes, first) {
+			wantExitZero(t, n.JoinOnly(token, first.Peer()))
+			n.Start()
+		}
+		c.WaitHealthy()
+		wantKeptData(t, 102)
+	})
+
+	c.Run("backup", func(t *testing.T) {
+		mustRun(t, first, "restore", "--to", exactTime(restoreTarget), "--yes")
+		wantKeptData(t, 101)
+	})
 }
 
 // restartWithBinary restarts a node's agent like systemctl, and waits until the node reports the binary's protocol.

@@ -9,10 +9,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/stretchr/testify/require"
 
 	"matriarch/consensus"
 	"matriarch/fsm"
+	"matriarch/internal/cli"
+	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
 	"matriarch/pgmanager/host"
@@ -114,6 +118,43 @@ func TestRaftLogAndSnapshots(t *testing.T) {
 		must(t, err)
 		wantSameJSON(t, want, selectStableParts(replayed))
 	})
+}
+
+// TestEveryCommandKeepsItsMeaning replays the golden log of each release, and expects the state that this release got.
+func TestEveryCommandKeepsItsMeaning(t *testing.T) {
+	forEachRelease(t, func(t *testing.T) {
+		want, err := fsm.ReadSnapshot(bytes.NewReader(readFile(t, "commands-result.json")))
+		must(t, err)
+		got := fsm.NewState()
+		for entry := range bytes.Lines(readFile(t, "commands.jsonl")) {
+			got, _ = fsm.Apply(got, got.Index+1, entry)
+		}
+		require.Empty(t, cmp.Diff(want, got, cmpopts.IgnoreUnexported(fsm.State{}), cmpopts.EquateEmpty(),
+			cmpopts.IgnoreFields(fsm.Result{}, "Reason")))
+	})
+}
+
+func TestRecoveryAndRestoreKeepTheState(t *testing.T) {
+	for _, command := range []string{"recover", "snapshot restore cluster.snapshot"} {
+		forEachRelease(t, func(t *testing.T) {
+			stateDir, err := filepath.Abs("state")
+			must(t, err)
+			text := strings.ReplaceAll(string(readFile(t, "matriarch.yml")), "/var/tmp/matriarch-formats/db1", stateDir)
+			must(t, os.WriteFile("matriarch.yml", []byte(text), 0o600))
+			before, _, _, err := consensus.Inspect("state/raft")
+			must(t, err)
+
+			var out strings.Builder
+			args := strings.Fields("matriarch " + command + " --confirm db1 --config matriarch.yml")
+			code := cli.Run(t.Context(), cmdutil.NewFactory(strings.NewReader(""), &out, &out), args)
+			require.Zero(t, code, "%s: %s", command, &out)
+			after, _, _, err := consensus.Inspect("state/raft")
+			must(t, err)
+			require.Equal(t, before.Cluster, after.Cluster, command)
+			require.Equal(t, before.Users, after.Users, command)
+			require.Equal(t, before.Groups[0].Slots, after.Groups[0].Slots, command)
+		})
+	}
 }
 
 func TestStateDirectoryOfAnotherFormatIsRefused(t *testing.T) {

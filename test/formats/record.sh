@@ -58,5 +58,7 @@ stop_nodes
 mkdir -p "$out/state"
 cp $dir/cluster.snapshot "$out"
 cp $dir/db1.yml "$out/matriarch.yml"
+cp ../../fsm/testdata/log.jsonl "$out/commands.jsonl"
+cp ../../fsm/testdata/snapshot.json "$out/commands-result.json"
 tar -C $dir/db1 --exclude=pgdata --exclude=run --exclude='*.log' --exclude='*.sock*' -cf - . |
   tar -C "$out/state" --no-same-owner -xf -

@@ -102,8 +102,7 @@ func TestRemoveGroupDropsCopiesOnlyIfAsked(t *testing.T) {
 	}
 }
 
-// TestNewMoveOptionsNeedProtocol checks that nodes of an earlier release receive no field that they would ignore.
-func TestNewMoveOptionsNeedProtocol(t *testing.T) {
+func TestMoveOptionsReachTheLeader(t *testing.T) {
 	for _, args := range []string{
 		"drain 1 2", "drain 1 2 --undo", "drain 1 2 --dry-run", "drain 1 --parallel", "rebalance --parallel",
 	} {
@@ -114,11 +113,6 @@ func TestNewMoveOptionsNeedProtocol(t *testing.T) {
 			return []citusops.Answer{{Database: "app", Job: 5}}, nil
 		}
 		got := clitest.Invoke(t, f, "", strings.Fields("citus "+args)...)
-		require.Contains(t, got.Err, "matriarch upgrade finish", args)
-		require.Empty(t, requests, args)
-
-		f.Leader.State.Cluster.ActiveProtocol = fsm.Protocol
-		got = clitest.Invoke(t, f, "", strings.Fields("citus "+args)...)
 		require.Zero(t, got.Code, "%s: %+v", args, got)
 		last := requests[len(requests)-1]
 		require.Equal(t, strings.Contains(args, "--parallel"), last.Options.Parallel, args)

@@ -89,7 +89,7 @@ func drainGroups(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	if f.DryRun {
-		err := citusops.CheckDrain(c.Context, f.Ops, st.State, groups, opts.MoveOptions, c.Bool("undo"))
+		err := citusops.CheckDrain(c.Context, f.Ops, groups, opts.MoveOptions, c.Bool("undo"))
 		if err != nil {
 			return wrapCitusError(f, err)
 		}
@@ -99,15 +99,12 @@ func drainGroups(c *cli.Context, f *cmdutil.Factory) error {
 		if err := f.StopIfDryRun(c.Context, fmt.Sprintf("New shards are placed on %s again.", names)); err != nil {
 			return err
 		}
-		if err := citusops.Undrain(c.Context, f.Ops, st.State, groups, opts.MoveOptions); err != nil {
+		if err := citusops.Undrain(c.Context, f.Ops, groups, opts.MoveOptions); err != nil {
 			return wrapCitusError(f, err)
 		}
 		return f.Done("%s can receive shards again; no shards move until the next 'matriarch citus rebalance'", names)
 	}
-	plan, err := citusops.PlanDrain(c.Context, f.Ops, st.State, groups, opts.MoveOptions)
-	if err != nil {
-		return wrapCitusError(f, err)
-	}
+	plan := citusops.PlanDrain(c.Context, f.Ops, st.State, groups, opts.MoveOptions)
 	warnOfUnreadSlots(f, plan.UnreadSlots)
 	f.Warn(append(plan.MissingSlots, plan.Unprotected...)...)
 	effect := fmt.Sprintf("The shards of %s move to other groups, and no new shards are placed there.", names)

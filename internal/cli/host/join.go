@@ -81,7 +81,7 @@ var serverOnlyFlags = []string{
 
 const (
 	joinTimeout       = 30 * time.Second
-	joinCheckTimeout  = 5 * time.Second // for asking the cluster whether it would refuse a join
+	joinCheckTimeout  = 5 * time.Second // for the cluster's objections to a join that the host has already refused
 	joinRetryInterval = 250 * time.Millisecond
 )
 
@@ -246,9 +246,6 @@ func requestMembership(
 		return res, false, err
 	}
 	network := transport.TCP{Source: transport.SourceOf(cfg.Listen)}
-	if admitsTooOldProtocol(ctx, network, opts, req) {
-		return res, false, fmt.Errorf("cannot join: %w", fsm.ErrProtocolTooOld)
-	}
 	res, err = repeatWithoutPrimary(ctx, f, func() (transport.JoinResponse, error) {
 		req.Now = time.Now()
 		return transport.Join(ctx, network, opts.addr, opts.token, req)
@@ -277,17 +274,6 @@ func requestMembership(
 		return res, true, message.Errorf("%w;\nHINT: then repeat this command", err)
 	}
 	return res, true, nil
-}
-
-// admitsTooOldProtocol reports whether the cluster's active protocol version is below fsm.OldestProtocol. A new host
-// cannot read that version, but the cluster admits only hosts that support it.
-func admitsTooOldProtocol(
-	ctx context.Context, network transport.Network, opts joinOptions, req transport.JoinRequest,
-) bool {
-	ctx, cancel := context.WithTimeout(ctx, joinCheckTimeout)
-	defer cancel()
-	req.Commands = fsm.OldestProtocol - 1
-	return transport.WouldAdmit(ctx, network, opts.addr, opts.token, req)
 }
 
 // repeatWithoutPrimary calls send until the cluster has the primary that the join needs. In a script, a join begins

@@ -72,9 +72,6 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 		return message.Errorf("the Raft log in %s is empty: nothing was changed;"+
 			"\nHINT: run 'matriarch recover' on another node, or use 'matriarch snapshot restore'", cfg.RaftDir)
 	}
-	if s.Cluster.ActiveProtocol < fsm.OldestProtocol {
-		return fmt.Errorf("cannot recover with this release: %w", fsm.ErrLocalProtocolTooOld)
-	}
 	fmt.Fprintf(f.Out, "cluster %s as last seen by %s: Raft term %d, index %d, incarnation %d\n",
 		s.Cluster.ID, id.Name, term, index, s.Cluster.Incarnation)
 	printGroups(f.Out, summarizeGroups(s))

@@ -159,12 +159,6 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	if s.Cluster.ActiveProtocol < fsm.OldestProtocol {
-		return message.Errorf("cannot restore snapshot %s: it dates from before the upgrade from matriarch 0.1.0 was "+
-			"finished;\nDETAIL: nothing was changed;"+
-			"\nHINT: restore it with 0.2.0, and run 'matriarch upgrade finish', "+
-			"until 'matriarch upgrade status' says that the cluster uses protocol version 2", file)
-	}
 	id, known, err := findRestoredIdentity(cfg, snap, s)
 	if err != nil {
 		return err

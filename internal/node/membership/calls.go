@@ -21,6 +21,8 @@ type Identity struct {
 	CallerAddress string `json:"caller_address"`
 	// Postgres is the PostgreSQL address in the answering node's configuration. Arbiters and older releases send none.
 	Postgres string `json:"postgres,omitempty"`
+	// Protocol is the fsm.Protocol of the answering program. Releases up to 0.3.0 send none.
+	Protocol int `json:"protocol,omitempty"`
 }
 
 // WasRemoved asks whether the caller was removed from the cluster.

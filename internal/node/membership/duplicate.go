@@ -23,7 +23,7 @@ var processID = rand.Text()
 func (m *Member) identify(_ context.Context, from transport.Peer, _ rpc.None) (Identity, error) {
 	return Identity{
 		Process: processID, CallerAddress: m.Env.State().Nodes[fsm.NodeID(from.NodeID)].Peer,
-		Postgres: statedir.Member(m.Env.Config, m.Env.Self.NodeID).Postgres,
+		Postgres: statedir.Member(m.Env.Config, m.Env.Self.NodeID).Postgres, Protocol: fsm.Protocol,
 	}, nil
 }
 

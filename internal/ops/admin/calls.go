@@ -71,9 +71,8 @@ var Checkpoint = rpc.Declare(rpc.Call[rpc.None, Position]{
 
 // Position is a server's WAL position and replication state. It is the answer to the RPC Checkpoint.
 type Position struct {
-	LSN       fsm.LSN `json:"lsn"`
-	Standby   bool    `json:"standby"`
-	Streaming bool    `json:"streaming"` // A Raft leader of release 0.2.0 needs this field.
+	LSN     fsm.LSN `json:"lsn"`
+	Standby bool    `json:"standby"`
 }
 
 // RestartStandby is the RPC that begins a restart of a node's PostgreSQL, which must be a standby.

@@ -17,7 +17,7 @@ import (
 const (
 	describe  method[none, Config] = "describe" // A retired process has no listeners.
 	setRoutes method[Routes, none] = "set_routes"
-	drain     method[none, none]   = "drain" // since 0.3.0
+	drain     method[none, none]   = "drain"
 	retire    method[none, none]   = "retire"
 	shutDown  method[none, none]   = "shut_down"
 

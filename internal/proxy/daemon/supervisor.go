@@ -431,7 +431,7 @@ func (s *Supervisor) HasProcesses() bool { return len(s.ports)+len(s.listProcess
 func (s *Supervisor) Drain(ctx context.Context) {
 	processes := s.listProcesses()
 	for _, p := range processes {
-		_, _ = drain.call(ctx, p.link, none{}) // The sessions of a 0.2.0 process continue until Shutdown.
+		_, _ = drain.call(ctx, p.link, none{}) // After an error, the sessions continue until Shutdown.
 	}
 	poll.Sleep(ctx, gatewayNotice)
 	closeFiles(s.ports)

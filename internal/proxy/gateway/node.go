@@ -43,7 +43,7 @@ const (
 	hostIsSilent     problem = "its host does not answer"
 	proxyIsSilent    problem = "its proxy does not answer"
 	portIsClosed     problem = "its port refuses connections"
-	hasNoStatus      problem = "its port gives no status, and may not be that of a proxy of Matriarch 0.3.0 or later"
+	hasNoStatus      problem = "its port gives no status, and may not be that of a proxy of Matriarch"
 	acceptsNoGateway problem = "it accepts no gateway with --ca, which needs Matriarch 0.4.0 and proxy.mode move"
 	hasUnknownCA     problem = "its certificate is not signed by the CA of --ca, has expired, or lacks its name " +
 		"(compare --ca with the hint of 'matriarch dsn --gateway')"

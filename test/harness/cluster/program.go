@@ -239,7 +239,7 @@ func BuildRelease(t testing.TB, version, commit string) string {
 	const script = `cd "$(git rev-parse --show-toplevel)" && dir=".cache/release-$1-$(id -u)" && mkdir -p "$dir" &&
 		git archive "$1" | tar -xC "$dir" && cd "$dir" &&
 		go build -buildvcs=false -o "$2" -ldflags "-s -w -X matriarch/internal/util/version.Number=$3" ./cmd/matriarch`
-	path := filepath.Join(root, "matriarch-"+version)
+	path := filepath.Join(root, "matriarch-"+commit) // Until the next release, Program has the same version.
 	runCompiler(t, exec.Command("sh", "-c", script, "-", commit, path, version))
 	return path
 }
