@@ -40,6 +40,9 @@ type FailoverRequest struct {
 // FailoverResult is the answer of Failover.
 type FailoverResult struct {
 	Plan view.Sites `json:"plan"`
+	// State is the cluster state on which an unconfirmed plan is based. A node that has restarted without a Raft leader
+	// has applied less than that. Release 0.3.0 does not send it.
+	State *fsm.State `json:"state,omitempty"`
 	// CopyCommand restores the backups that a failover leaves behind. It is empty without backups.
 	CopyCommand string `json:"copy_command,omitempty"`
 	// Incarnation is the incarnation that the failover has begun. It is 0 if nothing was changed.

@@ -121,7 +121,7 @@ func (m *Member) failOver(ctx context.Context, req FailoverRequest) (res Failove
 		return m.foundIncarnation(context.WithoutCancel(ctx), s, found, req)
 	}
 	failover, stored, plan := m.plan(ctx, s, found, req)
-	res.Plan = plan
+	res.Plan, res.State = plan, s
 	if s.Cluster.Settings.Backups.Tool != "" {
 		res.CopyCommand = view.FormatCopyCommand(s)
 		res.Plan.Warnings = append(plan.Warnings, m.checkArchive(ctx, s, failover, stored)...)

@@ -176,11 +176,12 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	candidates := siteops.ListFailoverCandidates(st.State, plan)
+	s := cmp.Or(res.State, st.State)
+	candidates := siteops.ListFailoverCandidates(s, plan)
 	for _, n := range candidates {
-		warnOfHost(f, st.State, n.ID)
+		warnOfHost(f, s, n.ID)
 	}
-	if err := checkEffectsOnProduction(c, f, st.State, candidates); err != nil {
+	if err := checkEffectsOnProduction(c, f, s, candidates); err != nil {
 		if !f.DryRun {
 			return err
 		}
