@@ -43,7 +43,6 @@ nav:
   - Operate:
       - docs/guide/monitoring.md
       - docs/guide/workload.md
-      - docs/guide/operations.md
       - docs/guide/switchover.md
       - docs/guide/failover.md
       - docs/guide/restart.md
@@ -68,6 +67,7 @@ nav:
       - docs/guide/citus-workers.md
       - docs/guide/citus-applications.md
       - docs/guide/citus-upgrade.md
+      - docs/guide/citus-pools.md
   - Two sites:
       - docs/guide/second-site.md
       - docs/guide/site-failover.md
@@ -82,6 +82,7 @@ nav:
       - docs/guide/after-takeover.md
       - docs/guide/back-to-patroni.md
       - docs/guide/moving-in.md
+      - docs/guide/uninstall.md
   - Runbooks: [docs/runbooks/*.md]
   - Reference: [docs/reference/*.md, CHANGELOG.md]
   - Deployment: [deploy/README.md, deploy/*/README.md]

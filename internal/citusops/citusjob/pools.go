@@ -30,7 +30,7 @@ func (adm *Admin) CheckPoolPort(ctx context.Context, c fsm.Command) error {
 	tester := adm.Citus.Admin
 	changed := "on the new citus_pool_port"
 	hint := "every node needs a connection pool on this port that uses the node's TLS certificates and connects to " +
-		"the local PostgreSQL server: see 'Connection pools' in docs/reference/citus.md"
+		"the local PostgreSQL server: see docs/guide/citus-pools.md"
 	switch {
 	case next.CitusPoolPort == 0:
 		return nil
