@@ -56,7 +56,8 @@ func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 func (n *Node) awaitMigration(ctx context.Context) error {
 	for s := n.State(); s.NeedsMigration(); {
 		var err error
-		if s, err = n.Wait(ctx, s.Index+1); err != nil {
+		s, err = n.Wait(ctx, s.Index+1)
+		if err != nil {
 			return fmt.Errorf("%w (the cluster state of an older release is not migrated yet)", ErrNoLeader)
 		}
 	}
