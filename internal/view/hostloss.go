@@ -1,11 +1,13 @@
 package view
 
 import (
+	"maps"
 	"strings"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/util/message"
 )
 
 // LossForecast says what would happen if a node stopped or its host failed now.
@@ -39,6 +41,43 @@ func ForecastLoss(st Status, n fsm.Node) LossForecast {
 		}
 	}
 	return forecast
+}
+
+// ConfirmLossForecast repeats ForecastLoss with the nodes' own reports, because the Raft leader needs some seconds to
+// notice that a node has stopped. A node without an entry in reports has not answered, and counts as down.
+func ConfirmLossForecast(st Status, n fsm.Node, reports map[fsm.NodeID]fsm.Report) LossForecast {
+	s := *st.State
+	s.Nodes = maps.Clone(s.Nodes)
+	st.State, st.SinceKeepalive = &s, maps.Clone(st.SinceKeepalive)
+	var missing []string
+	for _, id := range ListForecastWitnesses(st, n) {
+		other := s.Nodes[id]
+		if report, hasAnswered := reports[id]; hasAnswered {
+			other.Report = report
+			s.Nodes[id] = other
+		} else {
+			delete(st.SinceKeepalive, id)
+			missing = append(missing, other.Name)
+		}
+	}
+	forecast := ForecastLoss(st, n)
+	if len(missing) > 0 {
+		forecast.Text += "; " + message.List(missing) + " did not answer"
+	}
+	return forecast
+}
+
+// ListForecastWitnesses returns the other nodes on which the forecast for a node's loss relies: the voters and the
+// members of its group that the Raft leader considers alive.
+func ListForecastWitnesses(st Status, n fsm.Node) (ids []fsm.NodeID) {
+	for _, id := range st.State.NodeIDs() {
+		ago, isSeen := st.SinceKeepalive[id]
+		isNeeded := st.Raft.Suffrage[id] == fsm.Voter || st.State.IsMember(id, n.Group)
+		if id != n.ID && isNeeded && isSeen && ago < decide.AliveWithin {
+			ids = append(ids, id)
+		}
+	}
+	return ids
 }
 
 // predictHostLoss needs the Raft leader's status, because only the leader receives every node's keepalives.

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -67,7 +68,7 @@ func showNodeStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	members := view.Members(st)
 	i := slices.IndexFunc(members, func(m view.Member) bool { return m.ID == n.ID })
-	v := nodeView{Member: members[i], IfLost: view.ForecastLoss(st, n), Version: n.Version}
+	v := nodeView{Member: members[i], IfLost: forecastLoss(c.Context, f, st, n), Version: n.Version}
 	if own, err := f.Client.StatusOf(c.Context, n); err != nil {
 		v.Error = err.Error()
 	} else {
@@ -81,6 +82,28 @@ func showNodeStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return cmp.Or(err, cmdutil.FailIf(!v.IfLost.MayStop))
 	}
 	return cmp.Or(err, cmdutil.FailIf(v.Error != ""))
+}
+
+// forecastLoss predicts the effect of a node's loss. It allows a stop only after it has asked the other nodes, because
+// a script may have stopped one of them since its last keepalive.
+func forecastLoss(ctx context.Context, f *cmdutil.Factory, st view.Status, n fsm.Node) view.LossForecast {
+	if forecast := view.ForecastLoss(st, n); !forecast.MayStop {
+		return forecast
+	}
+	reports := map[fsm.NodeID]fsm.Report{}
+	var mu sync.Mutex
+	var requests sync.WaitGroup
+	for _, id := range view.ListForecastWitnesses(st, n) {
+		requests.Go(func() {
+			if own, err := f.Client.StatusOf(ctx, st.State.Nodes[id]); err == nil && own.Self != nil {
+				mu.Lock()
+				defer mu.Unlock()
+				reports[id] = own.Self.Report
+			}
+		})
+	}
+	requests.Wait()
+	return view.ConfirmLossForecast(st, n, reports)
 }
 
 // firstProbeWait is how long status waits for a new primary's first client probe.

@@ -114,3 +114,21 @@ func TestCheckSaysWhetherANodeMayBeStopped(t *testing.T) {
 	clitest.WantPhrases(t, got.Out, "there would be no Raft majority")
 	require.Zero(t, clitest.Invoke(t, f, "", "status", "work1-2").Code)
 }
+
+func TestCheckAsksTheNodesThatTheLeaderConsidersAlive(t *testing.T) {
+	for want, change := range map[string]func(*clitest.Fake){
+		"with 1 of 3 voters left; coord-2 did not answer": func(f *clitest.Fake) { delete(f.Nodes, viewtest.Coord2) },
+		"work1-1 did not answer": func(f *clitest.Fake) {
+			f.Nodes[viewtest.Work1] = view.Status{} // Its agent has just started.
+		},
+		"no node would take over": func(f *clitest.Fake) {
+			f.Nodes[viewtest.Work1].Self.Report = fsm.Report{State: fsm.StateStarting}
+		},
+	} {
+		f := clitest.NewFake()
+		change(f)
+		got := clitest.Invoke(t, f, "", "status", "--check", "work1-2")
+		require.Equal(t, 1, got.Code, got)
+		clitest.WantPhrases(t, got.Out, want)
+	}
+}
