@@ -265,6 +265,10 @@ func checkReachability(f Facts, r *report) {
 		r.warn("unless NAT forwards it, correct the addresses in the configuration, and run 'matriarch reload'",
 			"this host does not have the address that it advertises, %s", strings.Join(f.ForeignAddresses, " and "))
 	}
+	for _, x := range f.ListenMismatches {
+		r.warn("unless NAT forwards the advertised address there, correct "+x.Key+" in the configuration",
+			"%s is %s, but this node advertises %s", x.Key, x.Listen, x.Advertised)
+	}
 	for _, x := range f.Endpoints {
 		switch {
 		case x.Err != "":

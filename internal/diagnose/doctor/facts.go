@@ -29,6 +29,8 @@ type Facts struct {
 	Lookups     []NameLookup
 	// ForeignAddresses lists the advertised addresses that no network interface of this host has.
 	ForeignAddresses []string
+	// ListenMismatches lists the services that listen on another IP address than they advertise.
+	ListenMismatches []ListenMismatch
 
 	Watchdog    Watchdog
 	Permissions []FilePermissions
@@ -120,6 +122,12 @@ type NodeLocation struct {
 // ResourceLimit is one resource limit (rlimit) of a process. The value -1 means unlimited.
 type ResourceLimit struct {
 	Soft, Hard int64
+}
+
+// ListenMismatch describes a service that listens on another IP address than it advertises.
+type ListenMismatch struct {
+	Key                string // the configuration key of the listen address
+	Listen, Advertised string
 }
 
 // NameLookup is the result of resolving one host name.

@@ -215,6 +215,7 @@ func gatherNetwork(ctx context.Context, m Machine, f *Facts) {
 		})
 	}
 	wg.Go(func() { f.ForeignAddresses = listForeignAddresses(ctx, f.Config) })
+	wg.Go(func() { f.ListenMismatches = listListenMismatches(ctx, m, f.Config) })
 	for i := range f.Endpoints {
 		r := &f.Endpoints[i]
 		wg.Go(func() {
@@ -237,6 +238,45 @@ func listForeignAddresses(ctx context.Context, cfg config.Config) []string {
 		isLocal, err := transport.IsLocalAddress(ctx, address)
 		return isLocal || err != nil // Another check reports a name that cannot be resolved.
 	})
+}
+
+// listListenMismatches returns the services that listen on another IP address than they advertise.
+func listListenMismatches(ctx context.Context, m Machine, cfg config.Config) []ListenMismatch {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	resolve := func(address string) []net.IP {
+		host, _, _ := net.SplitHostPort(address)
+		if ip := net.ParseIP(host); ip != nil {
+			return []net.IP{ip}
+		}
+		if host == "" {
+			return nil
+		}
+		found, _ := m.Lookup(ctx, host) // Another check reports a name that cannot be resolved.
+		var ips []net.IP
+		for _, text := range found {
+			ips = append(ips, net.ParseIP(text))
+		}
+		return ips
+	}
+	services := []ListenMismatch{{"listen", cfg.Listen, cfg.Advertise}}
+	if ips := resolve(cfg.API.Listen); !slices.ContainsFunc(ips, isLocalhost) { // The API may be private on purpose.
+		services = append(services, ListenMismatch{"api.listen", cfg.API.Listen, cfg.API.Advertise})
+	}
+	if !cfg.Node.Arbiter {
+		pg := cfg.PostgreSQL
+		services = append(services, ListenMismatch{"postgresql.listen", pg.Listen, pg.Advertise})
+	}
+	return slices.DeleteFunc(services, func(s ListenMismatch) bool {
+		listening, advertised := resolve(s.Listen), resolve(s.Advertised)
+		return len(listening) == 0 || len(advertised) == 0 || slices.ContainsFunc(listening, func(ip net.IP) bool {
+			return ip.IsUnspecified() || slices.ContainsFunc(advertised, ip.Equal)
+		})
+	})
+}
+
+func isLocalhost(ip net.IP) bool {
+	return ip.Equal(net.IPv4(127, 0, 0, 1)) || ip.Equal(net.IPv6loopback)
 }
 
 // timeProbe runs a probe with a timeout, and returns its duration and the text of its error.

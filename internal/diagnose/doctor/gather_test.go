@@ -130,3 +130,16 @@ func TestAdvertisedAddressesThatTheHostLacks(t *testing.T) {
 	f.Config.Advertise, f.Config.Node.Arbiter = "192.0.2.1:7400", true
 	require.Equal(t, []string{"192.0.2.1:7400"}, listForeignAddresses(t.Context(), f.Config))
 }
+
+func TestListenAddressThatDiffersFromTheAdvertisedOne(t *testing.T) {
+	cfg := config.Default()
+	cfg.Advertise, cfg.API.Listen = "192.0.2.3:7400", "127.0.0.1:8008"
+	require.Empty(t, listListenMismatches(t.Context(), fakeMachine{}, cfg.Complete()))
+
+	cfg.Listen, cfg.API.Listen, cfg.PostgreSQL.Listen = cfg.Advertise, "192.0.2.2:8008", "192.0.2.2:5432"
+	f := Facts{ListenMismatches: listListenMismatches(t.Context(), fakeMachine{}, cfg.Complete())}
+	require.Len(t, f.ListenMismatches, 2)
+	var r report
+	checkReachability(f, &r)
+	require.Contains(t, fmt.Sprint(r), "postgresql.listen is 192.0.2.2:5432, but this node advertises 192.0.2.3:5432")
+}
