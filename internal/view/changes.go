@@ -183,8 +183,8 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	return out
 }
 
-// OutagesOf lists the outages that the running primaries of one group have reported, oldest first. Their lengths are
-// lower bounds, because a fault is reported only after it has lasted for some seconds.
+// OutagesOf lists the outages that the running primaries of one group have reported, oldest first. Each began before
+// its At, and its length is a lower bound: a fault is recorded only after some seconds, and only by a Raft majority.
 func OutagesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	for _, h := range s.History[g] {
 		switch {

@@ -207,10 +207,11 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	case fsm.EventHealthy:
 		return fmt.Sprintf("%s is healthy again; the fault was: %s", node, e.Fault)
 	case fsm.EventOutageBegun:
+		const remark = "the outage began earlier, and its start and first cause are unknown"
 		if e.Probe != nil {
-			return fmt.Sprintf("a test client fails on %s: %s", node, wording.ProbeFailure(*e.Probe))
+			return fmt.Sprintf("a test client fails on %s: %s; %s", node, wording.ProbeFailure(*e.Probe), remark)
 		}
-		return fmt.Sprintf("commits on %s hang: %s", node, e.Fault)
+		return fmt.Sprintf("commits on %s hang: %s; %s", node, e.Fault, remark)
 	case fsm.EventOutageEnded:
 		return fmt.Sprintf("clients can write on %s again, after %s", node,
 			cmp.Or(Change{AtLeast: true, GapMS: e.Duration.Milliseconds()}.Gap(), "an unknown time"))

@@ -131,7 +131,7 @@ var eventColumns = tty.Columns[historyLine]{
 }
 
 var changeColumns = tty.Columns[view.Change]{
-	{Header: "Time", Cell: func(c view.Change) string { return render.Time(c.At) }},
+	{Header: "Time", Cell: startText},
 	{Header: "Group", Right: true, Cell: func(c view.Change) string { return fmt.Sprint(c.Group) }},
 	{Header: "Kind", Cell: func(c view.Change) string { return string(c.Kind) }},
 	{Header: "Primary", Cell: func(c view.Change) string {
@@ -144,6 +144,13 @@ var changeColumns = tty.Columns[view.Change]{
 	}},
 	{Header: "Epoch", MinWidth: tty.OnRequest, Cell: func(c view.Change) string { return c.Epoch }},
 	{Header: "Steps", MinWidth: 200, Cell: stepsText},
+}
+
+func startText(c view.Change) string {
+	if c.Kind == view.Outage {
+		return "before " + render.Time(c.At)
+	}
+	return render.Time(c.At)
 }
 
 func gapText(c view.Change) string {
@@ -212,6 +219,6 @@ func renderRemarks(w tty.Stream, heading string, changes []view.Change, getRemar
 		w.Linef("\n%s:", heading)
 	}
 	for _, c := range changes[max(0, len(changes)-maxRecentLines):] {
-		w.PlainItem(render.Time(c.At)+"  ", getRemark(c))
+		w.PlainItem(startText(c)+"  ", getRemark(c))
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/cli/render"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/test/harness/clitest"
@@ -45,5 +46,6 @@ func TestHistoryListsOutageOfRunningPrimary(t *testing.T) {
 	cluster := view.NewCluster(st)
 	renderChanges(tty.Of(&out), listChanges(st.State, cluster.Groups), cluster)
 	clitest.WantPhrases(t, out.String(), "in group 1 (unplanned)", "at least 50 s", "ongoing",
-		"commits on work1-2 hang", "could not log in to database shop")
+		"commits on work1-2 hang", "could not log in to database shop",
+		"before "+render.Time(viewtest.Now.Add(-time.Minute)), "its start and first cause are unknown")
 }
