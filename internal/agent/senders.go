@@ -29,6 +29,7 @@ type senderTracker struct {
 
 	slowStandby fsm.NodeID // the standby that has recently delayed commits, if any
 	slowAt      time.Time
+	quorumSince time.Time // since when enough synchronous standbys have streamed; zero while too few do
 }
 
 // standbyProgress is what a primary remembers of one standby.
@@ -174,7 +175,13 @@ func (t *senderTracker) trackSlowStandby(senders []decide.Sender, set fsm.SyncSe
 	if !set.Has(t.slowStandby) || now.Sub(t.slowAt) > decide.SlownessLifetime {
 		t.slowStandby = ""
 	}
-	if set.K == 0 || len(members) < set.K || t.waitingCommit == "" || now.Sub(t.waitSeenAt) < slowCommit {
+	if set.K == 0 || len(members) < set.K {
+		t.quorumSince = time.Time{}
+		return
+	}
+	t.quorumSince = cmp.Or(t.quorumSince, now)
+	// The time for which a commit has waited for a missing standby says nothing about the speed of the next one.
+	if t.waitingCommit == "" || min(now.Sub(t.waitSeenAt), now.Sub(t.quorumSince)) < slowCommit {
 		return
 	}
 	for _, s := range members[set.K-1:] {

@@ -135,6 +135,22 @@ func TestSlowStandbyIsTheOneThatCommitsWaitFor(t *testing.T) {
 	}
 }
 
+func TestStandbyThatEndsAnOutageIsNotSlow(t *testing.T) {
+	set, began := fsm.NewSyncSet(1, "a"), time.Now()
+	tracker := senderTracker{waitingCommit: "7", waitSeenAt: began}
+	tracker.trackSlowStandby([]decide.Sender{{Node: "a", Streaming: true}}, set, began)
+	tracker.trackSlowStandby([]decide.Sender{{Node: "a"}}, set, began.Add(time.Second))
+	returned := []decide.Sender{{Node: "a", Streaming: true, BehindFor: 14 * time.Second}}
+	tracker.trackSlowStandby(returned, set, began.Add(14*time.Second))
+	if tracker.slowStandby != "" {
+		t.Error("the standby is slow as soon as it streams")
+	}
+	tracker.trackSlowStandby(returned, set, began.Add(14*time.Second+slowCommit))
+	if tracker.slowStandby != "a" {
+		t.Error("the standby is not slow, although the commit still waits for it")
+	}
+}
+
 func TestStandbysGetMoreTimeAfterSlowPromotion(t *testing.T) {
 	began := time.Now()
 	for promotion, want := range map[time.Duration]time.Duration{
