@@ -180,12 +180,17 @@ func mayAwaitRelink(s *fsm.State, g fsm.Group) bool {
 	return s.Cluster.Upgrade.AwaitsStatistics(g.ID) && g.Former.MayRelink && !g.StrictOff && !g.HasOpenedSinceUpgrade()
 }
 
+// IsExpectedToRelink reports whether the first commit on the new version is still to come, and a standby's report shows
+// that it advances towards acknowledging that commit without a clone.
+func IsExpectedToRelink(s *fsm.State, g fsm.Group, n fsm.Node) bool {
+	return mayAwaitRelink(s, g) && !IsUpgradeFailing(n.Report) && rankByReport(s, g, n) != rankNeedsClone
+}
+
 // awaitsRelink reports whether a primary that may commit alone keeps a synchronous standby which is still missing after
 // a major upgrade. Clients are paused, so the wait ends well before their sessions would.
 func (f Facts) awaitsRelink(s Sender) bool {
 	n, limit := f.State.Nodes[s.Node], cmp.Or(f.State.Cluster.Upgrade.MaxPause, time.Minute)/2
-	return mayAwaitRelink(f.State, f.Group) && f.minStandbys() == 0 && s.MissingFor < limit && !s.IsNodeMissing &&
-		!IsUpgradeFailing(n.Report) && rankByReport(f.State, f.Group, n) != rankNeedsClone
+	return IsExpectedToRelink(f.State, f.Group, n) && f.minStandbys() == 0 && s.MissingFor < limit && !s.IsNodeMissing
 }
 
 // MayDeleteSupersededData reports whether a standby may make room for its clone after a major upgrade. Until the group

@@ -245,9 +245,13 @@ func commitsWait(st Status, g fsm.Group) bool {
 	if !g.IsStrict() && (!g.IsSyncEstablished() || isSilent || st.hasNoRaftLeader()) {
 		return false
 	}
+	// The acknowledgment of a first commit can precede the report of the standby that has sent it.
+	opened := st.lastEvent(g.ID, fsm.EventOpened, "")
+	areReportsPending := opened.Epoch == g.Epoch && opened.Cause == fsm.CauseFirstCommit &&
+		st.At.Sub(opened.At).Abs() < silentAfter
 	target, n := g.Sync.Target(), 0
 	for _, id := range target.S {
-		if st.isKnownToStream(g, id) {
+		if _, isDown := st.Silence(id); st.isKnownToStream(g, id) || areReportsPending && !isDown {
 			n++
 		}
 	}

@@ -101,10 +101,17 @@ func (f *problemFinder) explainUpgradeOutage(p *Problem, g fsm.Group) {
 	}
 }
 
-// explainUpgradeWait replaces the advice for a group whose first commit after a major upgrade waits, because the
-// standby that has given up its old data is down or fails.
+// explainUpgradeWait replaces the advice for a group whose first commit after a major upgrade waits, because a
+// standby is being relinked, or because the standby that has given up its old data is down or fails.
 func (f *problemFinder) explainUpgradeWait(p *Problem, g fsm.Group) {
 	s := f.st.State
+	for _, id := range g.Sync.Target().S {
+		if _, isSilent := f.st.Silence(id); !isSilent && decide.IsExpectedToRelink(s, g, s.Nodes[id]) {
+			p.Reaction = "upgrades " + s.Name(id) + ", which reuses its files"
+			p.Step = NextStep{"wait, and watch", "matriarch upgrade status"}
+			return
+		}
+	}
 	first, isClaimed := s.Nodes[g.Former.ClaimedBy]
 	if _, isSilent := f.st.Silence(first.ID); !isClaimed || !isSilent && !decide.IsUpgradeFailing(first.Report) {
 		return

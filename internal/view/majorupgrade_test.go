@@ -87,3 +87,31 @@ func TestWayOutIsNamedWhileRelinkedStandbyFails(t *testing.T) {
 		require.Equal(t, !hasRoom, strings.Contains(advice, "matriarch reinit work1-3 --one-copy"), advice)
 	}
 }
+
+func TestNoWayOutIsNamedWhileStandbyRelinks(t *testing.T) {
+	for state, wantsWayOut := range map[fsm.NodeState]bool{fsm.StateStopped: false, fsm.StateCloning: true} {
+		st := statusWith(editStandby(func(r *fsm.Report) { *r = fsm.Report{State: state} }), func(st *view.Status) {
+			st.State.Cluster.Upgrade = fsm.MajorUpgrade{
+				Phase: fsm.UpgradeAnalyzing, Groups: map[fsm.GroupID]fsm.Conversion{1: {Node: viewtest.Work2}},
+			}
+			viewtest.ChangeGroup(st, 1, func(g *fsm.Group) {
+				g.Strict, g.Grants = true, nil
+				g.Former = fsm.FormerData{AwaitsFirstStandby: true, MayRelink: true, ClaimedBy: viewtest.Work1}
+				g.Sync = fsm.SyncState{Sets: []fsm.SyncSet{{}, fsm.NewSyncSet(1, viewtest.Work1)}}
+			})
+		})
+		advice := problemOf(st, "commits-wait").Next
+		require.Equal(t, wantsWayOut, strings.Contains(advice, "strict=false"), advice)
+	}
+}
+
+func TestFirstCommitOutweighsAnOlderReportOfTheStandby(t *testing.T) {
+	for ago, isBlocked := range map[time.Duration]bool{time.Second: false, 5 * time.Second: true} {
+		starts := editStandby(func(r *fsm.Report) { *r = fsm.Report{State: fsm.StateStarting} })
+		st := statusWith(starts, editGroup1(func(g *fsm.Group) { g.Strict = true }))
+		viewtest.AppendEvent(&st, 1, ago, fsm.Event{
+			Kind: fsm.EventOpened, Node: viewtest.Work2, Cause: fsm.CauseFirstCommit,
+		})
+		require.Equal(t, isBlocked, view.NewCluster(st).Groups[1].CommitsBlocked, ago)
+	}
+}
