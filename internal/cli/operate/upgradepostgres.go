@@ -2,6 +2,7 @@ package operate
 
 import (
 	"fmt"
+	"maps"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -61,6 +62,8 @@ func upgradePostgres(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return ops.BadOptionf("--to must be between %d and %d", pgformat.OldestMajor+1, pgformat.NewestMajor)
 	case last.To == begin.To && last.Phase != fsm.UpgradeAborted:
 		return awaitUpgrade(c, f, last.ID, last.To)
+	case f.DryRun:
+		return rehearseUpgrade(c, f, st, begin)
 	default:
 		question, err = planUpgrade(c, f, st, begin)
 	}
@@ -75,6 +78,29 @@ func upgradePostgres(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	defer reportEndedSessions(c, f)
 	return awaitUpgrade(c, f, begin.ID, begin.To)
+}
+
+// rehearseUpgrade is the dry run of an upgrade. It may run days ahead, so a scheduled operation causes only a warning.
+func rehearseUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.UpgradeBegin) error {
+	s := *st.State
+	s.Groups = maps.Clone(s.Groups)
+	st.State = &s
+	for _, id := range s.GroupIDs() {
+		if g := s.Groups[id]; g.Scheduled != nil {
+			f.Ops.Notifyf("Warning: the upgrade is refused until the scheduled %s%s has run or is cancelled.",
+				g.Scheduled.Kind, s.Label(id).Of())
+			g.Scheduled = nil
+			s.Groups[id] = g
+		}
+	}
+	description, err := planUpgrade(c, f, st, begin)
+	if err != nil {
+		return err
+	}
+	if err := f.Ops.CheckCommands(c.Context, st, begin); err != nil {
+		return err
+	}
+	return f.StopIfDryRun(c.Context, description)
 }
 
 // reportEndedSessions lists the proxies' sessions that have not survived the last upgrade, or its abort.

@@ -22,3 +22,14 @@ func TestAbortSparesConvertingStandby(t *testing.T) {
 		require.Empty(t, f.Submitted, "phase %s", phase)
 	}
 }
+
+func TestScheduledSwitchoverRefusesOnlyTheRealUpgrade(t *testing.T) {
+	const refusal = "already has a switchover scheduled"
+	f := clitest.NewFake()
+	f.Leader.State.Cluster.ActiveProtocol = fsm.Protocol
+	f.EditGroup(1, func(g *fsm.Group) { g.Scheduled = &fsm.Operation{ID: "s", Kind: fsm.Switchover} })
+	got := clitest.Invoke(t, f, "", "upgrade", "postgres", "--to", "18", "--dry-run")
+	require.Zero(t, got.Code, got)
+	clitest.WantPhrases(t, got.Out+got.Err, "refused until the scheduled switchover of group 1 has run")
+	clitest.WantPhrases(t, clitest.Invoke(t, f, "", "upgrade", "postgres", "--to", "18", "--yes").Err, refusal)
+}

@@ -19,6 +19,7 @@ import (
 	"matriarch/internal/diagnose/bundle"
 	"matriarch/internal/leader"
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/majorupgrade"
 	"matriarch/internal/node/membership"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/security/certificates"
@@ -132,6 +133,8 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 		return f.PermissionErr
 	case consensus.Propose.Name:
 		return rpctest.Answer(resp, fsm.Result{OK: true}, nil)
+	case majorupgrade.Check.Name:
+		return rpctest.Answer(resp, majorupgrade.CheckResult{}, nil)
 	case admin.CheckCommand.Name:
 		return f.CheckErr
 	case site.Failover.Name:
