@@ -96,7 +96,7 @@ func (a *actionPlan) switchover(ctx context.Context) error {
 	a.Fields[0].Value = to.Name
 	a.Button = either(o.At.IsZero(), "Switch over to "+to.Name+" now",
 		"Schedule the switchover to "+to.Name+" for "+formatTime(o.At))
-	a.Confirm = from.Name
+	a.Confirm, a.ConfirmRole = from.Name, "the current primary"
 	a.Command = a.Command + " --candidate " + to.Name
 	a.addEffect("%s (%s behind) becomes the primary, and %s its standby. No commit is lost.", to.Name,
 		progress.Size(max(0, int64(from.Report.Replay)-int64(to.Report.Replay))), from.Name)

@@ -33,6 +33,7 @@ type actionPlan struct {
 	Effects       []string
 	Command       string // the equivalent command line
 	Confirm       string // a name that the visitor has to type
+	ConfirmRole   string // what that name stands for, if the button names another node
 	Reason        bool   // The visitor has to give a reason.
 	Refusal       string
 	Notice        string // why the visitor's previous confirmation changed nothing
