@@ -176,7 +176,7 @@ func searchTools(as osuser.Account, places []string, path string, major int) (To
 	}
 	dirs = append(dirs, filepath.SplitList(path)...)
 	var best Tools
-	var reasons []error
+	var reasons []string
 	for _, d := range dirs {
 		if _, err := as.Stat(filepath.Join(d, "postgres")); err != nil {
 			continue
@@ -184,11 +184,11 @@ func searchTools(as osuser.Account, places []string, path string, major int) (To
 		t, err := inspectTools(as, d)
 		switch {
 		case err != nil:
-			reasons = append(reasons, err)
+			reasons = append(reasons, err.Error())
 		case major != 0 && t.Version.Major() != major:
-			reasons = append(reasons, fmt.Errorf("%s contains version %s, not %d", d, t.Version, major))
+			reasons = append(reasons, fmt.Sprintf("%s contains version %s, not %d", d, t.Version, major))
 		case major == 0 && t.Version.Major() > pgformat.NewestTestedMajor:
-			reasons = append(reasons, fmt.Errorf("%s contains the untested version %s, which needs --pg-bin", d,
+			reasons = append(reasons, fmt.Sprintf("%s contains the untested version %s, which needs --pg-bin", d,
 				t.Version))
 		case t.Version > best.Version:
 			best = t
@@ -202,12 +202,16 @@ func searchTools(as osuser.Account, places []string, path string, major int) (To
 	if major != 0 {
 		want, example = fmt.Sprint(major), major
 	}
-	err := message.Errorf("%w:"+
-		"\nDETAIL: searched for version %s in %s and PATH;"+
+	var rejected strings.Builder
+	for _, reason := range reasons {
+		rejected.WriteString("; " + reason)
+	}
+	return Tools{}, message.Errorf("%w:"+
+		"\nDETAIL: searched for version %s in %s and PATH%s;"+
 		"\nHINT: install PostgreSQL (Debian, Ubuntu: apt-get install postgresql-%d; RHEL, Fedora: dnf install "+
-		"postgresql%d-server), or add its binary directory to the agent's PATH (bootstrap and join also accept "+
-		"--pg-bin)", ErrNoPostgres, want, strings.Join(places, ", "), example, example)
-	return Tools{}, errors.Join(append([]error{err}, reasons...)...)
+		"postgresql%d-server), or add its binary directory to the agent's PATH and to that of this command "+
+		"(bootstrap and join also accept --pg-bin)",
+		ErrNoPostgres, want, strings.Join(places, ", "), rejected.String(), example, example)
 }
 
 // inspectTools checks that a directory holds all required programs in a supported version. It runs "postgres --version"

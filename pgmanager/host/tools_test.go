@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/pgtest"
@@ -53,6 +54,7 @@ func TestFindTools(t *testing.T) {
 	}
 	_, err = host.SearchTools(as, []string{filepath.Join(bins, "*")}, "", 15)
 	pgtest.Contains(t, err, "version 15", "postgresql-15", "version 16.2, not 15", "the agent's PATH")
+	require.Len(t, errlist.Flatten(err), 1)
 	_, err = host.FindTools(filepath.Join(bins, "13.9"))
 	pgtest.Contains(t, err, "13.9", "14 to 19")
 	if got, err := host.FindTools(filepath.Join(bins, "19beta1")); err != nil || got.Version.Major() != 19 {
