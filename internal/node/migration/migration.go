@@ -6,6 +6,7 @@
 package migration
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -45,7 +46,7 @@ type Migrator struct {
 	self fsm.NodeID
 	raft raftNode
 	log  *slog.Logger
-	// ask returns the record of a node with the release that it runs now, or an error if the node does not answer.
+	// ask returns the record of a node with the release that it runs now, or an error if that release is unknown.
 	ask func(context.Context, fsm.Node) (fsm.Node, error)
 }
 
@@ -57,7 +58,7 @@ func New(e *env.Env) *Migrator {
 	}
 }
 
-// askRelease returns n with the protocol version of its running program.
+// askRelease returns n with the protocol version of its running program, or an error if that version is unknown.
 func askRelease(ctx context.Context, sender rpc.Sender, n fsm.Node) (fsm.Node, error) {
 	identity, err := membership.Identify.Send(ctx, sender, n, rpc.None{})
 	if err != nil || identity.Protocol != 0 {
@@ -66,10 +67,13 @@ func askRelease(ctx context.Context, sender rpc.Sender, n fsm.Node) (fsm.Node, e
 	}
 	// Up to 0.3.0, only the cluster state has a node's protocol version, and the local copy may be outdated.
 	st, err := admin.Status.Send(ctx, sender, n, rpc.None{})
-	if err == nil && st.State != nil && st.State.Nodes[n.ID].Protocol > n.Protocol {
-		return st.State.Nodes[n.ID], nil
+	if err != nil {
+		return n, err
 	}
-	return n, nil
+	if st.State == nil || st.State.Nodes[n.ID].Version != st.Version {
+		return n, fmt.Errorf("node %s has not recorded its release %s yet", n.Name, st.Version)
+	}
+	return st.State.Nodes[n.ID], nil
 }
 
 // CheckPeers returns an error if a node of an old release is running. It needs no Raft leader, so a node can call it
@@ -148,13 +152,15 @@ func listOldNodes(s *fsm.State) (old []fsm.Node) {
 	return old
 }
 
-// listAbsentNodes asks the other nodes that have last run an old release, and returns those that do not answer. It
-// returns an error if one of them still runs such a release.
+// listAbsentNodes asks the other nodes that have last run an old release, and returns those whose current release
+// remains unknown. It returns an error if one of them still runs such a release.
 func (m *Migrator) listAbsentNodes(ctx context.Context, s *fsm.State) (absent []fsm.NodeID, err error) {
 	var running []string
 	var mu sync.Mutex
 	var calls sync.WaitGroup
+	addresses := m.raft.Status().Peers // A node can record its new address only after the migration.
 	for _, n := range slices.DeleteFunc(listOldNodes(s), func(n fsm.Node) bool { return n.ID == m.self }) {
+		n.Peer = cmp.Or(addresses[n.ID], n.Peer)
 		calls.Go(func() {
 			current, err := m.ask(ctx, n)
 			mu.Lock()

@@ -18,16 +18,21 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
+	"matriarch/internal/view"
+	"matriarch/transport/rpc"
 )
 
 // fakeRaft applies each command at once. All nodes are voters.
-type fakeRaft struct{ state *fsm.State }
+type fakeRaft struct {
+	state     *fsm.State
+	addresses map[fsm.NodeID]string
+}
 
 func (r *fakeRaft) NewestState() *fsm.State                  { return r.state }
 func (r *fakeRaft) Read(context.Context) (*fsm.State, error) { return r.state, nil }
 
 func (r *fakeRaft) Status() consensus.Status {
-	st := consensus.Status{Suffrage: map[fsm.NodeID]fsm.Suffrage{}}
+	st := consensus.Status{Suffrage: map[fsm.NodeID]fsm.Suffrage{}, Peers: r.addresses}
 	for id := range r.state.Nodes {
 		st.Suffrage[id] = fsm.Voter
 	}
@@ -51,7 +56,7 @@ func newCluster(active, recorded int) *fakeRaft {
 			Protocol: recorded,
 		}
 	}
-	return &fakeRaft{s}
+	return &fakeRaft{state: s}
 }
 
 // newMigrator returns the Migrator of node a. The argument running has the protocol version of each node that answers.
@@ -105,6 +110,64 @@ func TestMigration(t *testing.T) {
 	}
 }
 
+func TestMigrationFindsMovedNodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		raft := newCluster(1, 1)
+		raft.addresses = map[fsm.NodeID]string{"b": "new-b:7400", "c": "new-c:7400"}
+		m := newMigrator(raft, nil)
+		m.ask = func(_ context.Context, n fsm.Node) (fsm.Node, error) {
+			if n.Peer != raft.addresses[n.ID] {
+				return n, errors.New("connection refused")
+			}
+			n.Protocol = fsm.Protocol
+			return n, nil
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		require.NoError(t, m.Run(ctx))
+		require.False(t, raft.state.NeedsMigration())
+	})
+}
+
+// formerNode answers like a release up to 0.3.0, whose identity has no protocol version.
+type formerNode struct {
+	status view.Status
+	err    error
+}
+
+func (f formerNode) Send(_ context.Context, _ fsm.Node, _ *rpc.Method, _, resp any) error {
+	st, isStatus := resp.(*view.Status)
+	if !isStatus {
+		return nil
+	}
+	*st = f.status
+	return f.err
+}
+
+func TestOnlyACurrentRecordShowsTheRelease(t *testing.T) {
+	old, upgraded := newCluster(2, 2).state, newCluster(2, 3).state
+	upgraded.Nodes["b"] = fsm.Node{ID: "b", Version: "new", Protocol: 3}
+	for name, tc := range map[string]struct {
+		peer     formerNode
+		protocol int // zero if the node counts as absent
+	}{
+		"an old node":        {formerNode{status: view.Status{Version: "old", State: old}}, 2},
+		"an upgraded node":   {formerNode{status: view.Status{Version: "new", State: upgraded}}, 3},
+		"the status fails":   {formerNode{err: errors.New("timeout")}, 0},
+		"no state":           {formerNode{status: view.Status{Version: "new"}}, 0},
+		"an empty state":     {formerNode{status: view.Status{Version: "new", State: fsm.NewState()}}, 0},
+		"an outdated record": {formerNode{status: view.Status{Version: "new", State: old}}, 0},
+	} {
+		n, err := askRelease(t.Context(), tc.peer, old.Nodes["b"])
+		if tc.protocol == 0 {
+			require.Error(t, err, name)
+			continue
+		}
+		require.NoError(t, err, name)
+		require.Equal(t, tc.protocol, n.Protocol, name)
+	}
+}
+
 func TestArbiterWaitsForTheMigration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		raft := newCluster(1, fsm.OldestProtocol)
@@ -128,7 +191,7 @@ func TestMigrationKeepsTheStateOfEachRelease(t *testing.T) {
 		require.NoError(t, json.Unmarshal(text, &file))
 		stored, err := fsm.ReadSnapshot(bytes.NewReader(file.State))
 		require.NoError(t, err)
-		raft := &fakeRaft{stored}
+		raft := &fakeRaft{state: stored}
 		m := newMigrator(raft, map[fsm.NodeID]int{stored.NodeIDs()[1]: fsm.Protocol})
 		m.self = stored.NodeIDs()[0]
 		require.NoError(t, m.Run(t.Context()))
