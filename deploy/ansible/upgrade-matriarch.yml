@@ -17,6 +17,11 @@
         name: matriarch
         tasks_from: healthy
 
+    - name: Check the nodes' releases
+      ansible.builtin.include_role:
+        name: matriarch
+        tasks_from: protocol
+
     - name: Group the hosts into the Raft leader and its followers
       ansible.builtin.group_by:
         key: "matriarch_upgrade_{{ 'leader' if (matriarch_cluster_status.stdout
