@@ -104,7 +104,16 @@ func TestSecretsWithoutMigrationPassword(t *testing.T) {
 	require.ErrorContains(t, checkRolesOfNewCluster(parse(second...), 14), "PostgreSQL 14")
 
 	must(t, os.Remove("migration-password"))
-	must(t, CreateSecrets("."))
 	_, err := ParseEnvironment(append(second, common...), "a")
 	require.ErrorContains(t, err, "MATRIARCH_MIGRATION_PASSWORD_FILE")
+
+	appPassword := parse().App.Password
+	clusterSecret, err := os.ReadFile("cluster-secret")
+	require.NoError(t, err)
+	must(t, CreateSecrets("."))
+	require.NotEmpty(t, parse(second...).Migration.Password)
+	require.Equal(t, appPassword, parse().App.Password)
+	kept, err := os.ReadFile("cluster-secret")
+	require.NoError(t, err)
+	require.Equal(t, clusterSecret, kept)
 }

@@ -9,13 +9,10 @@ import (
 )
 
 // CreateSecrets writes random values to those of the files migration-password, app-password and cluster-secret that are
-// missing in dir. An existing cluster gets no migration-password, which could replace the password of one of its roles.
+// missing in dir. A missing file is no error even in an existing cluster, because Compose has already stopped the nodes
+// when it runs this function.
 func CreateSecrets(dir string) error {
-	names := []string{"app-password", "cluster-secret"}
-	if !exists(filepath.Join(dir, "cluster-secret")) {
-		names = append([]string{"migration-password"}, names...)
-	}
-	for _, name := range names {
+	for _, name := range []string{"migration-password", "app-password", "cluster-secret"} {
 		value := rand.Text()
 		if name == "cluster-secret" {
 			value += rand.Text()

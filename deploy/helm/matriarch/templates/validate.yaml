@@ -35,3 +35,9 @@
 {{- $keys := "cluster-secret, app-password and migration-password" }}
 {{- fail (printf "%s: set existingSecret to a Secret with the keys %s" $problem $keys) }}
 {{- end }}
+{{- $secretName := include "matriarch.secretName" . }}
+{{- $secret := (lookup "v1" "Secret" .Release.Namespace $secretName).data | default dict }}
+{{- if and .Values.migrationUser $secret (not (hasKey $secret "migration-password")) }}
+{{- $problem := printf "Secret %s has no key migration-password, so no pod could start" $secretName }}
+{{- fail (printf "%s: see 'Convert a cluster with one role' in docs/reference/containers.md" $problem) }}
+{{- end }}
