@@ -61,9 +61,7 @@ func TestPage(t *testing.T) {
 		defer conn.Close()
 		return fmt.Sprintf("%x", sha256.Sum256(conn.ConnectionState().PeerCertificates[0].Raw))
 	}
-	if certificate() != "" {
-		t.Error("the node presents a certificate although no login link was requested")
-	}
+	require.NotEmpty(t, certificate(), "an open page needs HTTPS after a restart, before any new login link")
 	if link := requestPageLink(t, n); link.Fingerprint != certificate() || link.URL != "https://"+n.API()+"/ui/login" {
 		t.Errorf("the link %+v does not match certificate %s", link, certificate())
 	}
