@@ -347,8 +347,8 @@ linters:
           files: ["**/internal/majorupgrade/**", "!$test"]
           deny: *layers
           allow: [matriarch/internal/util, matriarch/internal/local, matriarch/internal/view, matriarch/internal/ops,
-            matriarch/internal/proxy, matriarch/internal/switchover, matriarch/internal/backup,
-            matriarch/internal/majorupgrade]
+            matriarch/internal/agent, matriarch/internal/proxy, matriarch/internal/switchover,
+            matriarch/internal/backup, matriarch/internal/majorupgrade]
         layer-site:
           list-mode: lax
           files: ["**/internal/site/**", "!$test"]

@@ -40,11 +40,13 @@ func TestOutageOfRunningPrimaryIsRecorded(t *testing.T) {
 	}{
 		"commits hang": {
 			[]Command{primaryReports(works, hang), primaryReports(noLogin, hang)},
-			Event{Fault: hang, Duration: MaxCommitWait}, 50 * time.Second,
+			Event{Fault: hang, Duration: MaxCommitWait},
+			50 * time.Second,
 		},
 		"no standby": {
 			[]Command{primaryReports(works, StandbysAbsent.With())},
-			Event{Fault: StandbysAbsent.With()}, 40 * time.Second,
+			Event{Fault: StandbysAbsent.With()},
+			40 * time.Second,
 		},
 		"logins fail": {[]Command{primaryReports(noLogin), noResult}, Event{Probe: &noLogin}, 40 * time.Second},
 	} {

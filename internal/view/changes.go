@@ -162,14 +162,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 			hasRebooted = isLastPrimary && (wasStopped || hasLeftLease)
 		}
 		previous, recorded = h.Event, append(recorded, h)
-		c.Steps = append(c.Steps, newStep(s, g, h.Event))
-		c.To = ""
-		if !h.Kind.EndsLease() {
-			c.To = s.Name(h.Node)
-			c.Epoch = h.Epoch.String()
-			c.Timeline = h.Timeline
-			c.Done = h.Kind == fsm.EventOpened
-		}
+		c.addStep(s, g, h)
 		if c.Done {
 			if c.Kind == Unplanned && (kind == fsm.Failover || kind == Restored || kind == SiteFailover) {
 				c.Then, c.By = kind, by
@@ -181,6 +174,18 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		}
 	}
 	return out
+}
+
+// addStep appends an event to the change, and records the new primary that the event names.
+func (c *Change) addStep(s *fsm.State, g fsm.GroupID, e fsm.HistoryEntry) {
+	c.Steps = append(c.Steps, newStep(s, g, e.Event))
+	c.To = ""
+	if !e.Kind.EndsLease() {
+		c.To = s.Name(e.Node)
+		c.Epoch = e.Epoch.String()
+		c.Timeline = e.Timeline
+		c.Done = e.Kind == fsm.EventOpened
+	}
 }
 
 // OutagesOf lists the outages that the running primaries of one group have reported, oldest first. Each began before

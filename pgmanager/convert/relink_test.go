@@ -87,7 +87,7 @@ func newDelta(t *testing.T) []byte {
 	require.NoError(t, err)
 
 	writeTree(t, old, tree{"base/5/102": pages("D"), "base/5/105": pages("n")})
-	for _, name := range strings.Fields("100 100.1 100.2 100_fsm 100_vm 101 102 102_vm 103 105") {
+	for name := range strings.FieldsSeq("100 100.1 100.2 100_fsm 100_vm 101 102 102_vm 103 105") {
 		require.NoError(t, os.Link(filepath.Join(old, "base/5", name), filepath.Join(next, "base/6", name)))
 	}
 	require.NoError(t, os.Link(filepath.Join(base, "space/PG_15_1/5/104"), filepath.Join(base, "space/PG_16_2/6/104")))

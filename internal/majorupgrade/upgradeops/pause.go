@@ -2,6 +2,7 @@ package upgradeops
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -36,10 +37,10 @@ func checkPause(plans []GroupPlan, limit time.Duration) error {
 // DescribeUnmovableSessions returns a labeled line for each of the proxies' sessions that the given upgrade has ended.
 // Without an operation, it describes those that an upgrade would end now. Every line begins with a newline.
 func DescribeUnmovableSessions(ctx context.Context, r *ops.Runner, s *fsm.State, label, operation string) string {
-	var text string
+	var text strings.Builder
 	for _, id := range s.GroupIDs() {
 		reports := r.FetchProxyReports(ctx, s, proxy.SessionQuery{Group: id, Operation: operation})
-		text += ops.DescribeUnmovableSessions(label, reports)
+		text.WriteString(ops.DescribeUnmovableSessions(label, reports))
 	}
-	return text
+	return text.String()
 }
