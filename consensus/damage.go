@@ -50,8 +50,8 @@ func (e *DamageError) text() message.Text {
 }
 
 // Verify returns a *DamageError if the Raft directory of a stopped node is damaged, and ErrRunning if the node is
-// running. A missing or empty directory is not damaged. The store has no checksums, so Verify does not detect a change
-// that leaves an entry well-formed.
+// running. A missing or empty directory is not damaged. The term, the vote and the entries of earlier releases have no
+// checksum, so Verify does not detect a change that leaves them well-formed.
 func Verify(dir string) error {
 	_, err := verifyDir(dir)
 	return err

@@ -101,6 +101,9 @@ func TestDamageIsReportedAndSetAside(t *testing.T) {
 		"entry": {editStore(func(b []byte) []byte {
 			return bytes.ReplaceAll(b, []byte(damageMarker), make([]byte, len(damageMarker)))
 		}), true},
+		"flipped bit": {editStore(func(b []byte) []byte {
+			return bytes.ReplaceAll(b, []byte(damageMarker), []byte("larker"))
+		}), true},
 		"snapshot":          {editSnapshot("state.bin"), false},
 		"snapshot metadata": {editSnapshot("meta.json"), false},
 	} {

@@ -118,13 +118,21 @@ func (s *store) beginWrite() (end func()) {
 	return func() { endTiming(); <-s.writing }
 }
 
+// GetLog implements raft.LogStore. It refuses a damaged entry, which a follower would store with a new checksum.
+func (s *store) GetLog(index uint64, l *raft.Log) error {
+	if err := s.BoltStore.GetLog(index, l); err != nil {
+		return err
+	}
+	return verifyChecksum(l)
+}
+
 // StoreLog implements raft.LogStore.
 func (s *store) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
 // StoreLogs implements raft.LogStore.
 func (s *store) StoreLogs(logs []*raft.Log) error {
 	defer s.beginWrite()()
-	err := s.write(logs)
+	err := s.write(withChecksums(logs))
 	s.health.recordWrite(err, len(logs) > 0)
 	return err
 }

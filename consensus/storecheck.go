@@ -137,11 +137,13 @@ func (c *storeCheck) readStore(file *os.File, size int64) error {
 			return fmt.Errorf("a log entry has the invalid key %x", key)
 		}
 		index := binary.BigEndian.Uint64(key)
-		if !isWellFormedEntry(index, value) {
+		var l raft.Log
+		err := codec.NewDecoderBytes(value, new(codec.MsgpackHandle)).Decode(&l)
+		if err != nil || l.Index != index || !isWellFormedEntry(&l) {
 			return fmt.Errorf("log entry %d cannot be decoded", index)
 		}
 		c.Indexes = append(c.Indexes, index)
-		return nil
+		return verifyChecksum(&l)
 	})
 }
 
@@ -172,12 +174,8 @@ func checkStableValue(key, value []byte) error {
 	return nil
 }
 
-// isWellFormedEntry reports whether a value of the log bucket is the entry with the given index, and can be decoded.
-func isWellFormedEntry(index uint64, value []byte) bool {
-	var l raft.Log
-	if codec.NewDecoderBytes(value, new(codec.MsgpackHandle)).Decode(&l) != nil || l.Index != index {
-		return false
-	}
+// isWellFormedEntry reports whether the data of a log entry can be decoded.
+func isWellFormedEntry(l *raft.Log) bool {
 	switch l.Type {
 	case raft.LogCommand:
 		return json.Valid(l.Data)

@@ -5,8 +5,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
+	"reflect"
 	"time"
 
 	"matriarch/fsm"
@@ -18,12 +20,36 @@ import (
 // ends before this index must have been restored from an older copy. The file holds the cluster's incarnation (its
 // count of disaster recoveries) and the index, 8 bytes each.
 //
-// The file is overwritten in place and never synced, so that no commit waits for a second disk. After a power cut the
-// watermark may be too low, but it is never too high: an entry is durable in the log before it is applied.
+// The file is overwritten in place, and no commit waits for it. After a power cut the watermark may be too low, but it
+// is never too high: an entry is durable in the log before it is applied. A restarted node checks credentials against
+// the state at the watermark, so the file is synced after the removal of a node, and after a change of users or tokens.
 type watermark struct {
 	path        string // empty: no watermark is kept
 	incarnation uint64
 	index       uint64
+	written     *fsm.State // the state of the last successful write; nil before the first one
+}
+
+// watermarkFile is the part of *os.File that a watermark uses.
+type watermarkFile interface {
+	io.WriterAt
+	Sync() error
+}
+
+// write records that the state s has been applied.
+func (w *watermark) write(file watermarkFile, s *fsm.State) error {
+	data := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, w.incarnation), s.Index)
+	if _, err := file.WriteAt(data, 0); err != nil {
+		return err
+	}
+	if old := w.written; old == nil || len(old.Removed) != len(s.Removed) ||
+		!reflect.DeepEqual(old.Users, s.Users) || !reflect.DeepEqual(old.Tokens, s.Tokens) {
+		if err := file.Sync(); err != nil {
+			return err
+		}
+	}
+	w.index, w.written = s.Index, s
+	return nil
 }
 
 // loadWatermark reads the last applied Raft log index from the file at path. The index is 0 if the file is missing or
@@ -65,12 +91,10 @@ func (n *Node) advanceWatermark(ctx context.Context) error {
 	defer file.Close()
 	for {
 		applied := n.applied.Next()
-		if index := n.State().Index; index > w.index {
-			data := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, w.incarnation), index)
-			if _, err := file.WriteAt(data, 0); err != nil {
+		if s := n.State(); s.Index > w.index {
+			if err := w.write(file, s); err != nil {
 				return err
 			}
-			w.index = index
 			n.cfg.Jobs.Record(fsm.JobRaftWatermark, nil)
 		}
 		select {
