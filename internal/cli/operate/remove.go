@@ -59,11 +59,25 @@ func removeNode(ctx context.Context, f *cmdutil.Factory, name string) error {
 		if err != nil {
 			return err
 		}
-		if n.IsArbiter() {
-			return f.Done("removed node %s", n.Name)
-		}
-		return f.Done("removed node %s; its data directory is untouched", n.Name)
+		return printRemoval(f, st.State.Cluster.Settings, n)
 	})
+}
+
+// printRemoval prints the result of a removal. It names the commands that replace the passwords on the removed host,
+// unless the default access rules reject those passwords.
+func printRemoval(f *cmdutil.Factory, settings fsm.Settings, n fsm.Node) error {
+	commands := "'matriarch password rotate'"
+	switch {
+	case n.IsArbiter():
+		return f.Done("removed node %s", n.Name)
+	case settings.PostgresTLS == fsm.LinksOn && settings.ClosedByDefault:
+		return f.Done("removed node %s; its data directory is untouched", n.Name)
+	case settings.PostgresTLS == fsm.LinksOff:
+		commands = "'matriarch config set postgresql_tls=both' and then " + commands
+	}
+	return f.Done("removed node %s; its data directory is untouched;"+
+		"\nDETAIL: its host still has the passwords of Matriarch's roles, which the access rules may admit;"+
+		"\nHINT: to replace them, run %s on another node", n.Name, commands)
 }
 
 func removalQuestion(s *fsm.State, n fsm.Node) string {

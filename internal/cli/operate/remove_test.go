@@ -159,3 +159,32 @@ func TestRemoveKeepsUnreadSlots(t *testing.T) {
 		require.Contains(t, got.Err, tt.refusal, name)
 	}
 }
+
+func TestRemoveLeavesNoPasswordsInSilence(t *testing.T) {
+	const useTLS, rotate = "matriarch config set postgresql_tls=both", "matriarch password rotate"
+	newCluster := func(links fsm.LinkSecurity, isClosed bool) *clitest.Fake {
+		f := clitest.NewFake()
+		f.Leader.State.Cluster.ActiveProtocol = fsm.Protocol
+		f.Leader.State.Cluster.Settings.PostgresTLS = links
+		f.Leader.State.Cluster.Settings.ClosedByDefault = isClosed
+		return f
+	}
+	f := newCluster(fsm.LinksOff, false)
+	got := clitest.Invoke(t, f, "", "remove", "coord-3", "--yes")
+	require.Equal(t, 1, got.Code, got)
+	require.Empty(t, f.Submitted)
+	clitest.WantPhrases(t, got.Err, useTLS, rotate)
+
+	f.Leader.SinceKeepalive[viewtest.Coord3] = time.Minute // The setting cannot change while a node is down.
+	got = clitest.Invoke(t, f, "", "remove", "coord-3", "--yes")
+	require.Zero(t, got.Code, got)
+	clitest.WantPhrases(t, got.Out, useTLS, rotate)
+
+	for _, f := range []*clitest.Fake{newCluster(fsm.LinksBoth, true), newCluster(fsm.LinksOn, false)} {
+		got = clitest.Invoke(t, f, "", "remove", "coord-3", "--yes")
+		clitest.WantPhrases(t, got.Out, rotate)
+		require.NotContains(t, got.Out, useTLS)
+	}
+	got = clitest.Invoke(t, newCluster(fsm.LinksOn, true), "", "remove", "coord-3", "--yes")
+	require.Equal(t, "removed node coord-3; its data directory is untouched\n", got.Out)
+}
