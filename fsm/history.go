@@ -164,6 +164,10 @@ type Event struct {
 	Before   Replication   `json:"before,omitzero"`
 	After    Replication   `json:"after,omitzero"`
 
+	// IsMeasured means that the Duration of an outage counts from its start. For LostMajority, see Outage.
+	IsMeasured   bool `json:"measured,omitempty" since:"4"`
+	LostMajority bool `json:"lost_majority,omitempty" since:"4"`
+
 	// Rule is the id of the decision rule that caused the event, and Detail is an error message of the backup tool.
 	// Both are only for display. The code of a Reason may delay an election, but no safety rule reads it.
 	Rule   string `json:"rule,omitempty"`
@@ -205,6 +209,8 @@ func (e transition) recordSwitch(g Group, value bool, ifTrue, ifFalse EventKind,
 type Timing struct {
 	Steps   []TimedEvent `json:"steps"`              // Writes stop at the first step and resume at the last.
 	AtLeast bool         `json:"at_least,omitempty"` // Writes may have stopped before the first step.
+	// LostMajority means that the lease ended just after the cluster had been without a Raft majority.
+	LostMajority bool `json:"lost_majority,omitempty" since:"4"`
 }
 
 // TimedEvent is one step of a change of primary, with its time.

@@ -1,6 +1,9 @@
 package fsm
 
-import "slices"
+import (
+	"slices"
+	"time"
+)
 
 const (
 	// outageProtocol is the first protocol version whose history has the outages of a running primary.
@@ -10,6 +13,18 @@ const (
 	maxOutageEvents = 20
 )
 
+// Outage is a primary's own measurement of the last time that its clients had to wait for a disk, a standby or the Raft
+// leader. No decision depends on it.
+type Outage struct {
+	Age    time.Duration `json:"age"`              // the time since its start
+	Length time.Duration `json:"length,omitempty"` // 0 until clients can write again
+	// LostMajority means that no Raft leader has answered the primary for a part of the outage.
+	LostMajority bool `json:"lost_majority,omitempty"`
+}
+
+// IsOngoing reports whether there is an outage that has not ended.
+func (o Outage) IsOngoing() bool { return o.Age > 0 && o.Length == 0 }
+
 // recordOutage adds a history entry when a primary's report first shows that clients cannot write. It adds another when
 // the same or a later primary has proved that they can.
 func recordOutage(e transition, n Node, r Report) {
@@ -17,18 +32,44 @@ func recordOutage(e transition, n Node, r Report) {
 	if e.Cluster.ActiveProtocol < outageProtocol || n.IsArbiter() || n.ID != g.Lease.Holder || !g.IsOpen() {
 		return
 	}
-	past := slices.DeleteFunc(slices.Clone(e.History[g.ID]), func(h HistoryEntry) bool { return !h.Kind.IsOutage() })
-	isOngoing := len(past) > 0 && past[len(past)-1].Kind == EventOutageBegun
 	event, fails := e.findOutage(g, r)
-	switch {
-	case fails && !isOngoing && !g.Op.isPausing():
+	// Without a majority, the whole outage may have passed between two reports.
+	hasJustEnded := r.Outage.Length > 0 && r.Outage.Length != n.Report.Outage.Length
+	if r.Outage.IsOngoing() || hasJustEnded && !fails {
+		event.Duration, event.IsMeasured = r.Outage.Age, true
+		event.LostMajority = r.Outage.LostMajority
+	}
+	// A revoked lease ends with a change of primary, which has its own entries.
+	wasUnreported := event.LostMajority && !g.Lease.Revoked
+	if _, isOngoing := e.findOngoingOutage(g); !isOngoing && (fails || wasUnreported) && !g.Op.isPausing() {
 		event.Kind, event.Node = EventOutageBegun, n.ID
-	case !fails && isOngoing && r.Clients.Epoch == g.Epoch && r.Clients.Failure.IsZero():
-		begun := past[len(past)-1]
-		event = Event{Kind: EventOutageEnded, Node: n.ID, Duration: begun.Duration + max(e.at.Sub(begun.At), 0)}
-	default:
+		e.recordOutageEvent(g, event)
+	}
+	begun, isOngoing := e.findOngoingOutage(g)
+	if !isOngoing || fails || r.Outage.IsOngoing() || r.Clients.Epoch != g.Epoch || !r.Clients.Failure.IsZero() {
 		return
 	}
+	length := begun.Duration + max(e.at.Sub(begun.At), 0)
+	if hasJustEnded && begun.IsMeasured {
+		sinceEnd := r.Outage.Age - r.Outage.Length
+		length = max(length-sinceEnd, r.Outage.Length)
+	}
+	e.recordOutageEvent(g, Event{Kind: EventOutageEnded, Node: n.ID, Duration: length, IsMeasured: begun.IsMeasured})
+}
+
+// findOngoingOutage returns the entry with which a group's last outage has begun, and whether that outage still lasts.
+func (s *State) findOngoingOutage(g Group) (HistoryEntry, bool) {
+	for _, h := range slices.Backward(s.History[g.ID]) {
+		if h.Kind.IsOutage() {
+			return h, h.Kind == EventOutageBegun
+		}
+	}
+	return HistoryEntry{}, false
+}
+
+// recordOutageEvent adds an event to a group's history, within the limit of maxOutageEvents.
+func (e transition) recordOutageEvent(g Group, event Event) {
+	past := slices.DeleteFunc(slices.Clone(e.History[g.ID]), func(h HistoryEntry) bool { return !h.Kind.IsOutage() })
 	if len(past) >= maxOutageEvents { // The oldest outage goes, with both of its events.
 		oldestEnd := past[slices.IndexFunc(past, func(h HistoryEntry) bool { return h.Kind == EventOutageEnded })]
 		e.History[g.ID] = slices.DeleteFunc(slices.Clone(e.History[g.ID]), func(h HistoryEntry) bool {

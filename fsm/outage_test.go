@@ -88,3 +88,24 @@ func TestFlappingFaultKeepsChangesOfPrimaryInHistory(t *testing.T) {
 	require.Len(t, listOutageEvents(s), maxOutageEvents)
 	require.Equal(t, s.Index, s.History[0][len(s.History[0])-1].Index, "the newest outage stays")
 }
+
+func TestOutageWithoutMajorityHasItsWholeLength(t *testing.T) {
+	report := func(o Outage, probed Epoch) Tick {
+		return Tick{Reports: map[NodeID]Report{"a": {Outage: o, Clients: ClientProbe{Epoch: probed}}}}
+	}
+	waits := report(Outage{Age: 38 * time.Second, LostMajority: true}, Epoch{})
+	ended := report(Outage{Age: 42 * time.Second, Length: 40 * time.Second, LostMajority: true}, ep(1))
+	later := report(Outage{Age: time.Hour, Length: 40 * time.Second, LostMajority: true}, ep(1))
+	for age, ticks := range map[time.Duration][]Command{
+		38 * time.Second: {waits, waits, ended, later},
+		42 * time.Second: {ended, later}, // The outage has ended before the first report.
+	} {
+		s, _ := applyAll(t, openPrimaryWithProtocol(t, outageProtocol), ticks...)
+		require.Equal(t, []Event{
+			{Kind: EventOutageBegun, Node: "a", Duration: age, IsMeasured: true, LostMajority: true},
+			{Kind: EventOutageEnded, Node: "a", Duration: 40 * time.Second, IsMeasured: true},
+		}, listOutageEvents(s))
+	}
+	require.True(t, ended.Reports["a"].EqualIgnoringProgress(later.Reports["a"]), "the age causes no Raft entry")
+	require.Equal(t, outageProtocol, RequiredProtocol(waits))
+}

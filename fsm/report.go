@@ -134,6 +134,8 @@ type Report struct {
 	Clients     ClientProbe `json:"clients,omitzero"`
 	UnhealthyAt time.Time   `json:"unhealthy_at,omitzero"` // when a fault last began or ended; Apply sets it
 
+	Outage Outage `json:"outage,omitzero" since:"4"`
+
 	Parameters     uint64 `json:"parameters,omitempty"` // the revision of parameters that PostgreSQL has read
 	PendingRestart bool   `json:"pending_restart,omitempty"`
 	// LowersLimits means that the pending restart lowers a limit such as max_connections. The primary must then restart
@@ -188,6 +190,7 @@ func (r Report) EqualIgnoringProgress(o Report) bool {
 	r.Flushed = o.Flushed
 	r.Stored = o.Stored
 	r.UnhealthyAt = o.UnhealthyAt
+	r.Outage.Age = o.Outage.Age
 	r.Conditions = o.Conditions // An empty list equals nil.
 	return reflect.DeepEqual(r, o)
 }

@@ -120,6 +120,7 @@ type Agent struct {
 	observed  Observation // the latest observation
 	senders   senderTracker
 	commits   commitTracker
+	outages   outageTracker
 	reconnect reconnectTracker
 	trial     trialTracker
 	route     routeTracker

@@ -28,6 +28,15 @@ type leaseRenewer struct {
 	renewAt      time.Time   // when the next renewal is due; only the goroutine of run uses it
 
 	firstIndex atomic.Uint64 // the Raft index in the leader's first answer, or 0
+	answeredAt atomic.Pointer[time.Time]
+}
+
+// sinceAnswer returns the time since the Raft leader last answered a keepalive, or 0 if it never has.
+func (r *leaseRenewer) sinceAnswer() time.Duration {
+	if at := r.answeredAt.Load(); at != nil {
+		return time.Since(*at)
+	}
+	return 0
 }
 
 // hasCaughtUp reports whether s is known to include every entry from before the start of this process.
@@ -120,6 +129,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 		r.wakeLoop.Notify()
 	}
 	r.firstIndex.CompareAndSwap(0, answer.Index)
+	r.answeredAt.Store(new(time.Now()))
 	r.reads.onKeepaliveAnswer(sent, answer)
 	r.control.presence.update(answer.Present)
 	r.control.presence.recordSilences(answer.Silences)

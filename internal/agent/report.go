@@ -65,6 +65,7 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	r = a.health.AddToReport(addRouteToReport(r, v, a.failure(v)))
 	a.clients.SetTarget(clientTarget(v, g, r))
 	r.Clients = a.clients.Result()
+	r.Outage = a.measureOutage(v, g, r)
 	if a.cfg.CitusVersions != nil && v.PG.Reachable {
 		r.Citus = a.cfg.CitusVersions(v.Sentinel.Postmaster, r, g)
 	}

@@ -50,6 +50,7 @@ type signsOfLife struct{ keepalive, probe time.Time }
 type primaryChange struct {
 	steps        []step
 	isLowerBound bool
+	lostMajority bool
 	openedEpoch  fsm.Epoch // openedEpoch is zero until clients can write again.
 }
 
@@ -172,6 +173,7 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 	silent := h.Kind == fsm.EventExpired || h.Class == decide.ClassHolderDead
 	add := func(at time.Time, kind fsm.EventKind) { change.add(at, fsm.Event{Kind: kind, Node: h.Node}) }
 	newLeader := leads && (s.keepalive.IsZero() || now.Sub(w.leadingSince) < sameIncidentWithin)
+	change.lostMajority = newLeader && w.followsLostMajority(was)
 	switch {
 	case h.Kind == fsm.EventExpired && s.probe.After(s.keepalive.Add(sameIncidentWithin)):
 		add(s.probe, fsm.EventLastProbe) // PostgreSQL outlived its agent.
@@ -203,6 +205,15 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 	if first.Before(w.steadySince.Add(catchUpTime)) || first.Before(w.lastMaintenance[was.ID].Add(was.Lease.TTL)) {
 		change.isLowerBound = true
 	}
+}
+
+// followsLostMajority reports whether this node's term has ended a time without a Raft majority. Either the node has
+// known no leader since its start, or it has had none for longer than an election takes.
+func (w *stopwatch) followsLostMajority(g fsm.Group) bool {
+	if w.previousLeaderContact.IsZero() {
+		return !g.ColdStartAt.IsZero()
+	}
+	return w.leadingSince.Sub(w.previousLeaderContact) > maxEntryGap+sameIncidentWithin
 }
 
 // onTermBegin records that this node has become the Raft leader, and estimates when the previous leader failed. The
@@ -281,6 +292,7 @@ func (w *stopwatch) takeTiming(s *fsm.State, g fsm.GroupID) (fsm.RecordTiming, b
 	}
 	delete(w.changes, g)
 	c := fsm.RecordTiming{Group: g, Epoch: change.openedEpoch, Timing: fsm.Timing{AtLeast: change.isLowerBound}}
+	c.Timing.LostMajority = change.lostMajority
 	var ms int64
 	for _, m := range change.steps {
 		ms = max(ms, m.at.Sub(change.steps[0].at).Milliseconds())
@@ -289,5 +301,5 @@ func (w *stopwatch) takeTiming(s *fsm.State, g fsm.GroupID) (fsm.RecordTiming, b
 	known := slices.ContainsFunc(s.History[g], func(h fsm.HistoryEntry) bool {
 		return h.Epoch == c.Epoch && h.Timing != nil
 	})
-	return c, !known
+	return fsm.WithoutNewerFields(c, s.Cluster.ActiveProtocol), !known
 }

@@ -101,14 +101,14 @@ func TestStopwatch(t *testing.T) {
 			w.apply(60_000, fsm.Tick{})
 			w.onTermBegin(w.now, time.Time{})
 			w.apply(100, release)
-		}, "at least, 0 fenced R110, 41500 leader_elected, 41600 released R115", 41900},
+		}, "no majority, at least, 0 fenced R110, 41500 leader_elected, 41600 released R115", 41900},
 		"the primary's host returns with the majority": {func(w *timedNode) {
 			w.apply(35_000, fsm.Tick{})
 			w.onTermBegin(w.now, time.Time{})
 			w.apply(1000, fsm.Revoke{
 				Epoch: epoch(1), Early: true, Rule: "C125", Reason: fsm.ReasonHolderRebooted.With("a"),
 			})
-		}, "at least, 0 last_leader_contact, 35000 leader_elected, 36000 revoked C125", 36300},
+		}, "no majority, at least, 0 last_leader_contact, 35000 leader_elected, 36000 revoked C125", 36300},
 		"stopped manually during maintenance": {func(w *timedNode) {
 			w.becomeEstablishedLeader()
 			during, g := fsm.NewState(), w.s.Groups[0]
@@ -123,6 +123,12 @@ func TestStopwatch(t *testing.T) {
 			w.apply(0, fsm.Expire{Epoch: epoch(1)})
 		}, "at least, 0 last_keepalive, 20000 expired", 20300},
 		"all nodes restarted": {func(w *timedNode) {
+			w.applied = nil
+			w.apply(1, fsm.Tick{}, fsm.ColdStart{})
+			w.onTermBegin(w.now, time.Time{})
+			w.apply(1000, revoke)
+		}, "no majority, at least, 0 leader_elected, 1000 revoked C130", 1300},
+		"this node has just joined": {func(w *timedNode) {
 			w.applied = nil
 			w.apply(1, fsm.Tick{}, fsm.Tick{})
 			w.onTermBegin(w.now, time.Time{})
@@ -154,6 +160,9 @@ func TestStopwatch(t *testing.T) {
 			w.apply(1, c, fsm.RecordTiming{Epoch: c.Epoch, Timing: later})
 			recorded := w.s.History[0][len(w.s.History[0])-1].Timing
 			var got []string
+			if recorded.LostMajority {
+				got = append(got, "no majority")
+			}
 			if recorded.AtLeast {
 				got = append(got, "at least")
 			}

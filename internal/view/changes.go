@@ -188,15 +188,16 @@ func (c *Change) addStep(s *fsm.State, g fsm.GroupID, e fsm.HistoryEntry) {
 	}
 }
 
-// OutagesOf lists the outages that the running primaries of one group have reported, oldest first. Each began before
-// its At, and its length is a lower bound: a fault is recorded only after some seconds, and only by a Raft majority.
+// OutagesOf lists the outages that the running primaries of one group have reported, oldest first. Unless its primary
+// has measured it, an outage began before its At, and its length is a lower bound.
 func OutagesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	for _, h := range s.History[g] {
 		switch {
 		case h.Kind == fsm.EventOutageBegun:
 			out = append(out, Change{
 				Group: g, At: h.At.Add(-h.Duration), Kind: Outage, Cause: EventText(s, g, h.Event, nil),
-				To: s.Name(h.Node), Epoch: h.Epoch.String(), AtLeast: true, Index: h.Index,
+				To: s.Name(h.Node), Epoch: h.Epoch.String(), Timed: h.IsMeasured, AtLeast: !h.IsMeasured,
+				Index: h.Index,
 			})
 		case h.Kind == fsm.EventOutageEnded && len(out) > 0:
 			out[len(out)-1].Done = true
@@ -255,6 +256,9 @@ func (c *Change) applyTiming(s *fsm.State, recorded []fsm.HistoryEntry) {
 	if t := recorded[len(recorded)-1].Timing; t != nil {
 		steps = t.Steps
 		c.Timed, c.AtLeast = true, t.AtLeast
+		if t.LostMajority && c.Cause != "" {
+			c.Cause = "the Raft majority was lost; " + c.Cause
+		}
 	}
 	if (c.AtLeast || !c.Timed) && recorded[0].Kind.EndsLease() {
 		steps = prependUnmeasuredSteps(steps, recorded)

@@ -207,14 +207,10 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	case fsm.EventHealthy:
 		return fmt.Sprintf("%s is healthy again; the fault was: %s", node, e.Fault)
 	case fsm.EventOutageBegun:
-		const remark = "the outage began earlier, and its start and first cause are unknown"
-		if e.Probe != nil {
-			return fmt.Sprintf("a test client fails on %s: %s; %s", node, wording.ProbeFailure(*e.Probe), remark)
-		}
-		return fmt.Sprintf("commits on %s hang: %s; %s", node, e.Fault, remark)
+		return describeOutage(node, e)
 	case fsm.EventOutageEnded:
-		return fmt.Sprintf("clients can write on %s again, after %s", node,
-			cmp.Or(Change{AtLeast: true, GapMS: e.Duration.Milliseconds()}.Gap(), "an unknown time"))
+		outage := Change{Timed: e.IsMeasured, AtLeast: !e.IsMeasured, GapMS: e.Duration.Milliseconds()}
+		return fmt.Sprintf("clients can write on %s again, after %s", node, cmp.Or(outage.Gap(), "an unknown time"))
 	case fsm.EventRecovered:
 		return fmt.Sprintf("the cluster state was rebuilt (incarnation %d): the former synchronous standbys are "+
 			"unknown", e.Number)
@@ -378,6 +374,18 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		return "the synchronous standbys acknowledge commits, which had to wait for them"
 	}
 	return ""
+}
+
+// describeOutage returns the cause of an outage that has begun on a node.
+func describeOutage(node string, e fsm.Event) string {
+	remark := when(!e.IsMeasured, "; the outage began earlier, and its start and first cause are unknown")
+	switch {
+	case e.LostMajority:
+		return fmt.Sprintf("clients of %s had to wait, and it could not reach a majority of the Raft voters", node)
+	case e.Probe != nil:
+		return fmt.Sprintf("a test client fails on %s: %s%s", node, wording.ProbeFailure(*e.Probe), remark)
+	}
+	return fmt.Sprintf("commits on %s hang: %s%s", node, e.Fault, remark)
 }
 
 // HistoryEntry is an entry of a group's history, together with its English message.

@@ -17,7 +17,49 @@ import (
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 )
+
+// TestLostMajorityIsInHistory loses two of three nodes, first for less than the primary's lease and then for longer.
+func TestLostMajorityIsInHistory(t *testing.T) {
+	full.Only(t)
+	c, nodes := startThreeNodes(t, "--ttl", "30s")
+	w, p := c.Write(0), c.WaitPrimary(0)
+	loseMajority := func(isLongEnough func(view.Self) bool) {
+		w.WaitAck()
+		cluster.PowerOff(t, others(nodes, p)...)
+		c.Eventually("the primary has been alone for long enough", func() error {
+			if st, err := p.Status(); err != nil || st.Self == nil || !isLongEnough(*st.Self) {
+				return errors.Join(err, errors.New("not yet"))
+			}
+			return nil
+		})
+		for _, n := range others(nodes, p) {
+			n.Start()
+		}
+		c.WaitHealthy()
+		w.WaitAck()
+	}
+	history := func() cluster.Result { return p.CLI("history") }
+
+	began := time.Now()
+	loseMajority(func(self view.Self) bool { return self.Report.Outage.LostMajority })
+	c.WaitState("the history has the whole outage", func(st view.Status) error {
+		all := view.OutagesOf(st.State, 0)
+		if len(all) != 1 || !all[0].Done || all[0].AtLeast {
+			return fmt.Errorf("%+v", all)
+		}
+		return nil
+	})
+	gap, _ := w.Gap(began)
+	logDuration(t, "the longest pause of the writer", gap)
+	waitOutput(c, "could not reach a majority of the Raft voters", history)
+
+	loseMajority(func(self view.Self) bool { return self.Postmaster == 0 })
+	waitOutput(c, "the Raft majority was lost", history)
+	t.Log(history().Out)
+	w.Check()
+}
 
 // TestMajorityLoss loses the Raft majority, first temporarily and then permanently.
 func TestMajorityLoss(t *testing.T) {

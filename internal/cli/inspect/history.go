@@ -147,7 +147,7 @@ var changeColumns = tty.Columns[view.Change]{
 }
 
 func startText(c view.Change) string {
-	if c.Kind == view.Outage {
+	if c.Kind == view.Outage && c.AtLeast {
 		return "before " + render.Time(c.At)
 	}
 	return render.Time(c.At)
