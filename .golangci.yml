@@ -221,7 +221,7 @@ linters:
             - matriarch/internal/view
         ops:
           list-mode: lax
-          files: ["**/internal/**ops/*.go", "**/internal/security/credentials/*.go", "!$test"]
+          files: ["**/internal/**ops/*.go", "**/internal/security/credentials/*.go", "**/internal/enroll/*.go", "!$test"]
           deny:
             - { pkg: github.com/urfave/cli, desc: "a procedure knows no front end" }
             - { pkg: net/http, desc: "a procedure knows no front end" }
@@ -370,6 +370,13 @@ linters:
           deny: *layers
           allow: [matriarch/internal/util, matriarch/internal/config, matriarch/internal/local,
             matriarch/internal/authz, matriarch/internal/security, matriarch/internal/api, matriarch/internal/diagnose]
+        layer-enroll:
+          list-mode: lax
+          files: ["**/internal/enroll/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/config, matriarch/internal/local, matriarch/internal/view,
+            matriarch/internal/ops, matriarch/internal/security, matriarch/internal/takeover, matriarch/internal/backup,
+            matriarch/internal/site, matriarch/internal/diagnose, matriarch/internal/enroll]
         layer-node:
           list-mode: lax
           files: ["**/internal/node/**", "!$test"]
@@ -379,7 +386,7 @@ linters:
             matriarch/internal/view, matriarch/internal/authz, matriarch/internal/ops, matriarch/internal/switchover,
             matriarch/internal/security, matriarch/internal/takeover, matriarch/internal/citusops,
             matriarch/internal/backup, matriarch/internal/majorupgrade, matriarch/internal/site, matriarch/internal/api,
-            matriarch/internal/diagnose, matriarch/internal/node]
+            matriarch/internal/diagnose, matriarch/internal/enroll, matriarch/internal/node]
         util:
           list-mode: lax
           files: ["**/internal/util/**", "!$test"]

@@ -29,9 +29,9 @@ var features = map[string][]string{
 	},
 	"major-upgrade": {"majorupgrade", "^pgmanager/convert/"},
 	"membership": {
-		"^consensus/", "^internal/node/", "^pgmanager/rebuild/", "^test/formats/", "e2e/agent_test.go:TestUpgrade",
+		"^consensus/", "^internal/(enroll|node)/", "^pgmanager/rebuild/", "^test/formats/",
 		"e2e/(duplicate|firstday|groups|majority|recovery|refusal|reinit|replica_sources|stop|versions)_test",
-		"e2e/guide_operations_test",
+		"e2e/guide_operations_test", "e2e/agent_test.go:TestUpgrade",
 	},
 	"monitoring": {
 		"monitoring", "runbook", "^internal/(api|diagnose|view)/", "^test/page/",

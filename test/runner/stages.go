@@ -45,7 +45,7 @@ const (
 
 // plainPackages run without the race detector, which would make them several times slower. They run PostgreSQL or a
 // browser, or have little concurrency. Package osuser fails with cgo.
-const plainPackages = `^(citus|cmd|deploy|docs|fsm|pgmanager|internal/cli)(/|$)` +
+const plainPackages = `^(citus|cmd|deploy|docs|fsm|pgmanager|internal/(cli|enroll))(/|$)` +
 	`|^test/(bench|citus-standin|field|formats|page|policy|rollout|runner|scale)$` +
 	`|^internal/(backup|config|diagnose/(bundle|doctor)|local/(serverconfig|statedir)|util/(osuser|redact)|view)$`
 

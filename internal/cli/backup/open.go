@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/local/serverconfig"
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/ops"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
@@ -48,7 +49,7 @@ func parseOpenTarget(to string, st view.Status, f *cmdutil.Factory) (fsm.Restore
 	case unicode.IsLetter(rune(to[0])):
 		return point, message.Errorf("restore point %q does not exist:\nHINT: 'matriarch backup list' shows them", to)
 	}
-	at, err := cmdutil.ParsePastTime(to, f.Now())
+	at, err := ops.ParsePastTime(to, f.Now())
 	return fsm.RestorePoint{From: at, At: at}, err
 }
 

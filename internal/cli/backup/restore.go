@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/backup/backupops"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
@@ -60,7 +61,7 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	if to := c.String("to"); to != "" && unicode.IsLetter(rune(to[0])) {
 		o.Point = to
 	} else {
-		o.Time, timeErr = cmdutil.ParsePastTime(to, f.Now())
+		o.Time, timeErr = ops.ParsePastTime(to, f.Now())
 	}
 	if timeErr != nil {
 		o.Point, o.Time = fsm.Latest, time.Time{} // This target finds the objections that apply to every target.

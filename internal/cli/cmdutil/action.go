@@ -10,6 +10,7 @@ import (
 
 	"matriarch/internal/ops"
 	"matriarch/internal/util/tty"
+	"matriarch/internal/util/usage"
 	"matriarch/internal/view"
 )
 
@@ -82,11 +83,11 @@ func (f *Factory) RunProcedure(ctx context.Context, run func(view.Status) error)
 // nil, a usage error, a declined confirmation or an ops.AbortedError.
 func (f *Factory) WrapOpsError(err error) error {
 	switch {
-	case err == nil, ops.IsError[usageError](err), ops.IsError[unconfirmedError](err),
+	case err == nil, ops.IsError[usage.Error](err), ops.IsError[unconfirmedError](err),
 		ops.IsError[*ops.AbortedError](err):
 		return err
 	case ops.IsError[ops.OptionError](err):
-		return usageError{err}
+		return usage.Error{Err: err}
 	case ops.IsError[*ops.RefusedError](err):
 		return fmt.Errorf("%s refused: %w", f.Command, err)
 	}

@@ -28,6 +28,7 @@ import (
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/tty"
+	"matriarch/internal/util/usage"
 	"matriarch/transport"
 )
 
@@ -114,7 +115,7 @@ func (f *Factory) Execute(ctx context.Context, command func(context.Context) err
 	if code, ok := errors.AsType[ExitCode](err); ok {
 		return int(code)
 	}
-	if _, ok := errors.AsType[usageError](err); ok {
+	if _, ok := errors.AsType[usage.Error](err); ok {
 		f.printError(message.Errorf("%w:\nHINT: see '%s --help'", err, f.CommandPath))
 		return 2
 	}
@@ -161,12 +162,8 @@ func FailIf(failed bool) error {
 // Error implements error.
 func (c ExitCode) Error() string { return fmt.Sprintf("exit code %d", int(c)) }
 
-type usageError struct{ error }
-
-func (e usageError) MessageParts() []message.Parts { return message.PartsOf(e.error) }
-
 // Usagef returns the error for a wrong command line. The program adds a pointer to the help, and exits with code 2.
-func Usagef(format string, args ...any) error { return usageError{message.Errorf(format, args...)} }
+func Usagef(format string, args ...any) error { return usage.Errorf(format, args...) }
 
 // errNotNode means that the configuration file is still the one that the Linux packages install.
 var errNotNode = errors.New("this host is not a node")

@@ -2,17 +2,10 @@ package host
 
 import (
 	"bytes"
-	"errors"
-	"fmt"
-	"os"
-	"os/user"
 	"path/filepath"
 	"strings"
 	"testing"
 
-	"github.com/stretchr/testify/require"
-
-	"matriarch/pgmanager/datadir"
 	"matriarch/test/harness/clitest"
 )
 
@@ -35,20 +28,5 @@ func TestBootstrapRefusesInvalidDatabaseNames(t *testing.T) {
 		if files, _ := filepath.Glob(filepath.Join(dir, "*")); len(files) > 0 {
 			t.Errorf("%q: %v was written", name, files)
 		}
-	}
-}
-
-func TestMountPointAsDataDirectory(t *testing.T) {
-	dir := t.TempDir()
-	me, err := user.Current()
-	require.NoError(t, err)
-	if me.Uid == "0" {
-		me.Username = "nobody"
-	}
-	require.NoError(t, errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755),
-		os.Mkdir(filepath.Join(dir, "lost+found"), 0o700)))
-	_, join := datadir.DataSystemID(me.Username, dir)
-	for _, err := range []error{join, checkDataForBootstrap(me.Username, dir, false)} {
-		clitest.WantPhrases(t, fmt.Sprint(err), "is a mount point", "--data-dir "+dir+"/data")
 	}
 }

@@ -20,7 +20,7 @@ func TestProxyDefaults(t *testing.T) {
 	} {
 		cfg := config.Default()
 		app := cli.App{Flags: hostFlags(&cfg), Action: func(c *cli.Context) error {
-			readProxyDefaults(c, &cfg).applyTo(&cfg.Proxy)
+			readProxyDefaults(c, &cfg).ApplyTo(&cfg.Proxy)
 			return nil
 		}}
 		for _, name := range []string{"adopt", "from-backup", "arbiter"} {

@@ -1,28 +1,21 @@
 package host
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/diagnose/preflight"
+	"matriarch/internal/enroll"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/message"
-	"matriarch/internal/util/osuser"
-	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
@@ -48,7 +41,7 @@ func hostFlags(cfg *config.Config) []cli.Flag {
 		setting(&pg.Listen, "pg-listen", "`HOST:PORT` of PostgreSQL", ""),
 		setting(&proxy.Primary.Listen, "proxy-primary",
 			"`HOST:PORT` through which clients reach the primary (with Citus, the coordinator's), or off",
-			"in a new cluster, port "+defaultProxyPort+" of PostgreSQL's address"),
+			"in a new cluster, port "+enroll.DefaultProxyPort+" of PostgreSQL's address"),
 		setting(&proxy.Primary.Listen, "proxy-coordinator", "with Citus, the same as --proxy-primary `HOST:PORT`", ""),
 		setting(&proxy.Worker.Listen, "proxy-worker",
 			"with Citus, `HOST:PORT` through which clients reach any worker's primary", "off"),
@@ -77,13 +70,16 @@ func hostFlags(cfg *config.Config) []cli.Flag {
 // systemSocketDir is where the distributions' psql looks for a server.
 const systemSocketDir = "/run/postgresql"
 
-// hostOptions are the options that bootstrap and join share.
-type hostOptions struct {
-	cfg   config.Config // not validated until it is saved
-	group *fsm.GroupID  // nil unless --group was given
-	proxy proxyDefaults // not yet applied to cfg
-
-	adopt, promote, acceptsDataLoss bool
+// describeHost returns this host for package enroll, with the command's streams and prompts.
+func describeHost(ctx context.Context, f *cmdutil.Factory) enroll.Host {
+	h := enroll.Host{
+		ConfigFile: f.ConfigFile, Now: f.Now, Err: f.Err, Warn: f.Warn,
+		Confirm: func(question string) error { return f.Confirm("yes", question) },
+	}
+	if f.DryRun {
+		h.EndDryRun = func(description string) error { return f.StopIfDryRun(ctx, description) }
+	}
+	return h
 }
 
 // promoteFlags returns the flags with which bootstrap and join adopt the standby of a foreign server as a primary.
@@ -97,7 +93,7 @@ func promoteFlags() []cli.Flag {
 // readHostFlags parses the flags that the commands bootstrap and join share. The argument cfg already holds the values
 // that needed no parsing. readHostFlags adds the tags, the tablespace map and the advertised address, and makes the
 // paths absolute.
-func readHostFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (hostOptions, error) {
+func readHostFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (enroll.Options, error) {
 	err := errlist.Join(statedir.CheckNewConfigFile(f.ConfigFile), completeConfig(c, &cfg))
 	if cfg.PostgreSQL.BinDir != "" {
 		warnIfUntested(f, cfg)
@@ -105,11 +101,11 @@ func readHostFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (hostO
 		cfg.PostgreSQL.BinDir = pghost.FindUnusualDir(cfg.Complete().PostgreSQL.DataDir)
 	}
 	proxy := readProxyDefaults(c, &cfg)
-	opts := hostOptions{
-		cfg: cfg, group: cmdutil.Group(c), proxy: proxy,
-		adopt: c.Bool("adopt"), promote: c.Bool("promote"), acceptsDataLoss: c.Bool("accept-data-loss"),
+	opts := enroll.Options{
+		Config: cfg, Group: cmdutil.Group(c), Proxy: proxy,
+		Adopt: c.Bool("adopt"), Promote: c.Bool("promote"), AcceptsDataLoss: c.Bool("accept-data-loss"),
 	}
-	if opts.promote && !opts.adopt || opts.acceptsDataLoss && !opts.promote {
+	if opts.Promote && !opts.Adopt || opts.AcceptsDataLoss && !opts.Promote {
 		err = errlist.Join(err, cmdutil.Usagef("--promote needs --adopt, and --accept-data-loss needs both"))
 	}
 	return opts, err
@@ -216,100 +212,10 @@ func chooseAdvertise(cfg *config.Config) error {
 	return message.Errorf("this host has no address that other nodes could reach:\nHINT: specify --advertise HOST:PORT")
 }
 
-// checkHost verifies that a node with the configuration cfg could run on this host, and returns PostgreSQL's programs.
-// The error lists all problems, such as ports that are in use. If adopt is true, PostgreSQL's port may be in use.
-// Nothing is changed.
-func checkHost(ctx context.Context, cfg config.Config, adopt bool) (pghost.Tools, error) {
-	full := cfg.Complete()
-	full.Node.ID = "00000000-0000-4000-8000-000000000000" // The real id is generated later.
-	var res preflight.Result
-	o := preflight.Options{IsNewNode: true, IgnoresFixedKeys: true} // An interrupted bootstrap has recorded some.
-	if err := full.Validate(); err != nil {
-		res = preflight.CheckRemainingKeys(ctx, err, o)
-	} else {
-		res = preflight.Check(ctx, full, o)
-	}
-	errs := []error{res.Err()}
-	ports := [][2]string{{"--listen", full.Listen}, {"--api", full.API.Listen}}
-	for kind, addr := range full.Proxy.Listeners() {
-		ports = append(ports, [2]string{"--proxy-" + kind, addr})
-	}
-	// An adopted data directory works even on a mount point, so the operator only gets a note about that.
-	if !cfg.Node.Arbiter && !adopt {
-		errs = append(errs, datadir.CheckNotMountPoint(full.PostgreSQL.User, full.PostgreSQL.DataDir))
-		ports = append(ports, [2]string{"--pg-listen", full.PostgreSQL.Listen})
-	}
-	for _, l := range ports {
-		ln, err := net.Listen("tcp", l[1]) //nolint:noctx // only tests whether the port is free
-		if adopt && l[0] == "--api" && errors.Is(err, syscall.EADDRINUSE) && hasPatroniFile(full.PostgreSQL.DataDir) {
-			errs = append(errs, message.Errorf("the server is managed by Patroni, and %s is in use:"+
-				"\nHINT: leave Patroni running, and use 'matriarch takeover' instead of --adopt", l[1]))
-			continue
-		}
-		if err != nil {
-			errs = append(errs, config.ListenError(err, l[0], l[1]))
-			continue
-		}
-		errs = append(errs, ln.Close())
-	}
-	errs = append(errs, cmp.Or(statedir.CheckDirectories(full), checkWritable(full.StateDir)))
-	return res.Tools, errlist.Join(errs...)
-}
-
 // warnIfUntested warns if the operator has named the programs of a version that Matriarch has not been tested with.
 func warnIfUntested(f *cmdutil.Factory, cfg config.Config) {
-	tools, _ := pghost.FindTools(cfg.PostgreSQL.BinDir) // checkHost reports the error.
+	tools, _ := pghost.FindTools(cfg.PostgreSQL.BinDir) // The host's checks report the error.
 	if warning := pgformat.DescribeUntested(tools.Version.Major()); warning != "" {
 		fmt.Fprintf(f.Err, "Warning: %s.\n", warning)
 	}
-}
-
-func hasPatroniFile(dataDir string) bool {
-	_, err := os.Lstat(filepath.Join(dataDir, "patroni.dynamic.json"))
-	return err == nil
-}
-
-// checkWritable returns an error unless dir, or its nearest existing parent, can be written.
-func checkWritable(dir string) error {
-	for p := dir; ; p = filepath.Dir(p) {
-		st, err := os.Stat(p)
-		if errors.Is(err, fs.ErrNotExist) && p != "/" {
-			continue
-		}
-		if err != nil {
-			return fmt.Errorf("could not access state directory %s: %w", dir, err)
-		}
-		if !st.IsDir() {
-			return fmt.Errorf("state directory %s: %s is not a directory", dir, p)
-		}
-		probe, err := os.CreateTemp(p, ".matriarch-probe-")
-		if err != nil {
-			return message.Errorf("cannot use state directory %s: %s is not writable: %w:"+
-				"\nHINT: run as root, or choose another directory with --state-dir", dir, p, err)
-		}
-		return errors.Join(probe.Close(), os.Remove(probe.Name()))
-	}
-}
-
-// checkNotMember returns an error if the host already belongs to a cluster.
-func checkNotMember(dir statedir.Dir) error {
-	if !dir.Exists() {
-		return nil
-	}
-	id, err := dir.Load()
-	if err != nil {
-		return err
-	}
-	return message.Errorf("this host is already node %s of cluster %s (state directory %s):"+
-		"\nDETAIL: nothing was changed;"+
-		"\nHINT: see 'matriarch status', or choose another --state-dir and --config for a new cluster", id.Name,
-		id.ClusterID, dir)
-}
-
-// saveConfig writes the node's configuration file, and creates its directory if necessary.
-func saveConfig(cfg config.Config, path string) error {
-	if err := osuser.MkdirAllTraversable(filepath.Dir(path)); err != nil {
-		return fmt.Errorf("could not create the directory of the configuration file: %w", err)
-	}
-	return cfg.Save(path)
 }

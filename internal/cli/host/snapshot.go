@@ -1,25 +1,19 @@
 package host
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/config"
+	"matriarch/internal/enroll"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops/admin"
-	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/transport/pki"
 	"matriarch/transport/rpc"
 )
 
@@ -83,7 +77,7 @@ type snapshotNode struct {
 	Group int        `json:"group"`
 }
 
-func newSnapshotView(file string, snap snapshotFile, s *fsm.State) snapshotView {
+func newSnapshotView(file string, snap enroll.Snapshot, s *fsm.State) snapshotView {
 	v := snapshotView{
 		File: file, Created: snap.Created, Version: snap.Version, ClusterID: snap.ClusterID,
 		Incarnation: snap.Incarnation, Index: snap.Index, CommandVersion: s.Cluster.ActiveProtocol,
@@ -121,15 +115,20 @@ func saveSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	v, err := readClusterSecrets(c.Context, f.Client, target)
+	var v enroll.Secrets
+	if target.User == nil {
+		v, err = enroll.ReadSecrets(statedir.Dir(target.Node.StateDir))
+	} else {
+		v, err = enroll.FetchSecrets(c.Context, f.Client)
+	}
 	if err != nil {
 		return err
 	}
-	snap, s, err := newSnapshotFile(state, v, f.Now())
+	snap, s, err := enroll.NewSnapshot(state, v, f.Now())
 	if err != nil {
 		return err
 	}
-	if err := snap.write(file); err != nil {
+	if err := snap.Write(file); err != nil {
 		return err
 	}
 	shown := newSnapshotView(file, snap, s)
@@ -141,7 +140,7 @@ func saveSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 
 func inspectSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	file := c.Args().First()
-	snap, s, err := readSnapshotFile(file)
+	snap, s, err := enroll.ReadSnapshot(file)
 	if err != nil {
 		return err
 	}
@@ -155,116 +154,35 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	snap, s, err := readSnapshotFile(file)
+	snap, s, err := enroll.ReadSnapshot(file)
 	if err != nil {
 		return err
 	}
-	id, known, err := findRestoredIdentity(cfg, snap, s)
+	r, err := enroll.PlanRestore(cfg, snap, s)
 	if err != nil {
-		return err
-	}
-	if err := checkNotRunning(cfg.RaftDir); err != nil {
 		return err
 	}
 	newSnapshotView(file, snap, s).render(f.Stdout())
-	dir := statedir.Dir(cfg.StateDir)
-	newest, err := findNewestIncarnation(f, dir, id, s)
+	name := r.Identity.Name
+	incarnation, err := r.ChooseIncarnation(f.Err)
 	if err == nil {
-		err = stopRecoveryIfDryRun(f, id.Name, max(newest, snap.Incarnation)+1)
+		err = stopRecoveryIfDryRun(f, name, incarnation)
 	}
 	if err != nil {
 		return err
 	}
-	if err := confirmName(f, id.Name, c.String("confirm")); err != nil {
+	if err := confirmName(f, name, c.String("confirm")); err != nil {
 		return err
 	}
-	if !known {
-		if err := snap.initStateDir(dir, s.Nodes[id.NodeID], f.Now()); err != nil {
-			return err
-		}
-	}
-	// The cluster's incarnation number is raised first, so that no node of the previous incarnation is admitted even if
-	// the restore is interrupted.
-	id.Incarnation = max(newest, snap.Incarnation) + 1
-	if err := dir.Save(id); err != nil {
+	aside, err := r.Run(incarnation, f.Now())
+	if err != nil {
 		return err
 	}
-	aside, asideText := cfg.RaftDir+".before-restore-"+f.Now().UTC().Format("20060102T150405"), ""
-	if err := os.Rename(cfg.RaftDir, aside); err == nil {
+	asideText := ""
+	if aside != "" {
 		asideText = "the previous Raft directory was renamed to " + aside + "\n"
-	} else if !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("could not rename the old Raft directory: %w", err)
-	}
-	if err := dir.DropWatermark(); err != nil {
-		return err
-	}
-	if err := consensus.Restore(cfg.RaftDir, id.NodeID, s); err != nil {
-		return err
 	}
 	fmt.Fprintf(f.Out, "cluster state rebuilt as of %s: %s is the only voter, incarnation %d\n%s"+stepsAfterRecovery,
-		render.Time(snap.Created), id.Name, id.Incarnation, asideText, f.ConfigFile)
+		render.Time(snap.Created), name, incarnation, asideText, f.ConfigFile)
 	return nil
-}
-
-// findRestoredIdentity finds this host among the nodes of a snapshot. It normally reads the node's identity from the
-// state directory, and isSaved is true. If that directory has no identity, it searches the snapshot for the node name
-// that the configuration file gives, and isSaved is false.
-func findRestoredIdentity(
-	cfg config.Config, snap snapshotFile, s *fsm.State,
-) (id statedir.Identity, isSaved bool, err error) {
-	dir := statedir.Dir(cfg.StateDir)
-	if !dir.Exists() {
-		n, ok := s.NodeByName(cfg.Node.Name)
-		switch {
-		case !ok:
-			return id, false, fmt.Errorf("snapshot restore: the snapshot has no node named %q (node.name in the "+
-				"configuration file): nothing was changed", cfg.Node.Name)
-		case string(n.ID) != cfg.Node.ID:
-			return id, false, message.Errorf("snapshot restore: node %s has the id %s in the snapshot, not %s:"+
-				"\nHINT: set node.id in the configuration file to the snapshot's value; nothing was changed",
-				n.Name, n.ID, cfg.Node.ID)
-		}
-		fixed := statedir.FixedKeysOf(cfg)
-		fixed.Group, fixed.Citus = int(n.Group), s.Cluster.Settings.Citus
-		return statedir.Identity{ClusterID: snap.ClusterID, NodeID: n.ID, Name: n.Name, Fixed: fixed}, false, nil
-	}
-	id, err = dir.Load()
-	if err != nil {
-		return id, false, err
-	}
-	if id.ClusterID != snap.ClusterID {
-		return id, false, fmt.Errorf("snapshot restore: this host belongs to cluster %s, but the snapshot is of "+
-			"cluster %s: nothing was changed", id.ClusterID, snap.ClusterID)
-	}
-	if _, ok := s.Nodes[id.NodeID]; !ok {
-		return id, false, message.Errorf("snapshot restore: node %s is not in the snapshot:"+
-			"\nHINT: run the command on a node that 'matriarch snapshot inspect' lists; nothing was changed", id.Name)
-	}
-	return id, true, nil
-}
-
-// initStateDir fills an empty state directory with a new certificate for the node n, and with the snapshot's CA and
-// passwords. The caller saves the node's identity afterwards.
-func (snap snapshotFile) initStateDir(dir statedir.Dir, n fsm.Node, now time.Time) error {
-	ca, err := pki.LoadCA([]byte(snap.CA), []byte(snap.CAKey))
-	if err != nil {
-		return fmt.Errorf("could not read the snapshot's CA: %w", err)
-	}
-	m, err := issueNodeMaterial(ca, n, now)
-	if err != nil {
-		return err
-	}
-	if err := dir.SaveMaterial(m); err != nil {
-		return err
-	}
-	return dir.SaveSecrets(snap.Secrets)
-}
-
-// checkNotRunning returns an error if a running node uses the Raft directory.
-func checkNotRunning(raftDir string) error {
-	_, _, _, err := consensus.Inspect(raftDir)
-	if errors.Is(err, consensus.ErrRunning) {
-		return err
-	}
-	return nil // A damaged or missing directory is no obstacle.
 }

@@ -13,8 +13,8 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
+	"matriarch/internal/enroll"
 	"matriarch/internal/local/statedir"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
@@ -44,12 +44,12 @@ func writeSnapshot(t *testing.T, rename ...fsm.NodeID) string {
 	}
 	var state bytes.Buffer
 	require.NoError(t, fsm.WriteSnapshot(&state, s))
-	v, err := readClusterSecrets(t.Context(), nil, cmdutil.Target{Node: config.Config{StateDir: string(dir)}})
+	v, err := enroll.ReadSecrets(dir)
 	require.NoError(t, err)
-	b, _, err := newSnapshotFile(state.Bytes(), v, viewtest.Now)
+	b, _, err := enroll.NewSnapshot(state.Bytes(), v, viewtest.Now)
 	require.NoError(t, err)
 	file := filepath.Join(t.TempDir(), "snapshot")
-	require.NoError(t, b.write(file))
+	require.NoError(t, b.Write(file))
 	return file
 }
 
@@ -58,7 +58,7 @@ func TestSnapshotFile(t *testing.T) {
 	info, err := os.Stat(file)
 	require.NoError(t, err)
 	require.EqualValues(t, 0o600, info.Mode().Perm())
-	b, s, err := readSnapshotFile(file)
+	b, s, err := enroll.ReadSnapshot(file)
 	require.NoError(t, err, "read back")
 	require.Equal(t, "s3cret", b.Secrets[statedir.Superuser], "read back")
 	require.Len(t, s.Nodes, len(clitest.NewFake().Leader.State.Nodes), "read back")
@@ -69,7 +69,7 @@ func TestSnapshotFile(t *testing.T) {
 		require.NoError(t, os.WriteFile(f, text, 0o600))
 		return f
 	}
-	newer, err := json.Marshal(snapshotFile{Format: fsm.Format + 1, Version: "9.0"})
+	newer, err := json.Marshal(enroll.Snapshot{Format: fsm.Format + 1, Version: "9.0"})
 	require.NoError(t, err)
 	for want, f := range map[string]string{
 		"no such file":            "/nonexistent",
@@ -78,19 +78,8 @@ func TestSnapshotFile(t *testing.T) {
 		"install a newer version": write(newer),
 		"unexpected end of JSON":  write(text[:len(text)/2]),
 	} {
-		_, _, err := readSnapshotFile(f)
+		_, _, err := enroll.ReadSnapshot(f)
 		require.ErrorContains(t, err, want)
-	}
-}
-
-func TestSnapshotsOfReleasesAreRead(t *testing.T) {
-	files, _ := filepath.Glob("../../../test/formats/testdata/*/cluster.snapshot")
-	if len(files) == 0 {
-		t.Fatal("found no snapshot")
-	}
-	for _, file := range files {
-		_, _, err := readSnapshotFile(file)
-		require.NoError(t, err)
 	}
 }
 

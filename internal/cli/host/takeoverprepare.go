@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
 	"uuid"
 
 	"github.com/urfave/cli/v2"
@@ -19,6 +18,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/diagnose/doctor"
 	"matriarch/internal/diagnose/preflight"
+	"matriarch/internal/enroll"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops"
 	"matriarch/internal/takeover"
@@ -29,7 +29,6 @@ import (
 	"matriarch/internal/util/tty"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
-	"matriarch/transport"
 )
 
 // takeoverFlags returns the flags for the keys of a node's configuration that Patroni's configuration does not give.
@@ -127,7 +126,7 @@ func checkPatroniHost(
 
 // noteExposures shows the operator which secrets and rights a takeover would expose. It sets h.HookRights.
 func noteExposures(ctx context.Context, f *cmdutil.Factory, h *takeover.Host, parameters fsm.Parameters) {
-	for _, name := range listPossibleSecrets(parameters) {
+	for _, name := range enroll.ListPossibleSecrets(parameters) {
 		f.Note(name + " seems to contain a password, which Matriarch's operators and arbiters will be able to read")
 	}
 	if h.HasHooks && h.Record.Service.Unit != "" {
@@ -180,7 +179,7 @@ func loadPreparedHost(f *cmdutil.Factory, cfg config.Config) (_ config.Config, r
 		err = message.Errorf("configuration file %s already exists:"+
 			"\nHINT: move it away, or choose another path with --config", f.ConfigFile)
 	default:
-		err = errlist.Join(checkNotMember(statedir.Dir(cfg.StateDir)), statedir.CheckNewConfigFile(f.ConfigFile))
+		err = errlist.Join(enroll.CheckNotMember(statedir.Dir(cfg.StateDir)), statedir.CheckNewConfigFile(f.ConfigFile))
 	}
 	return cfg, record, err
 }
@@ -234,11 +233,11 @@ func prepareHost(c *cli.Context, f *cmdutil.Factory, h *takeover.Host) (err erro
 	result := preparedHost{Config: f.ConfigFile, isRepeated: dir.Exists()}
 	switch {
 	case result.isRepeated:
-		err = saveTakeoverFiles(c.Context, h)
+		err = enroll.SaveTakeoverFiles(c.Context, h)
 	case c.IsSet("join") || c.IsSet("token") || c.IsSet("token-file"):
 		err = joinTakeover(c, h)
 	default:
-		result.Token, err = bootstrapTakeover(c.Context, f, h)
+		result.Token, err = enroll.BootstrapTakeover(c.Context, h, f.Now())
 		// Other accounts can read a command's arguments, but not its environment.
 		result.Join = "MATRIARCH_TOKEN=" + result.Token + " " + ops.JoinForShell([]string{
 			"matriarch", "takeover", "prepare", h.Record.Service.ConfigPath, "--join", h.Config.Complete().Advertise,
@@ -256,7 +255,7 @@ func prepareHost(c *cli.Context, f *cmdutil.Factory, h *takeover.Host) (err erro
 			"\nHINT: stop matriarch, and delete %s and %s", dir, f.ConfigFile)
 	}
 	h.Config.Node.ID, result.Node = string(id.NodeID), id.Name
-	if err := saveConfig(h.Config, f.ConfigFile); err != nil {
+	if err := enroll.SaveConfig(h.Config, f.ConfigFile); err != nil {
 		return fmt.Errorf("could not write the configuration file: %w", err)
 	}
 	return f.Print(result, result.render)
@@ -285,86 +284,10 @@ func (p preparedHost) render(w tty.Stream) {
 	}
 }
 
-func bootstrapTakeover(ctx context.Context, f *cmdutil.Factory, h *takeover.Host) (token string, err error) {
-	if h.Config.Node.Group != 0 {
-		return "",
-			errors.New("this host is a Citus worker: prepare a host of the coordinator first, and then run the " +
-				"command that it prints")
-	}
-	const tokenUses = 1000
-	opts := bootstrapOptions{settings: fsm.DefaultSettings(), tokenTTL: time.Hour, tokenUses: tokenUses}
-	s, scope := &opts.settings, h.Effective["scope"]
-	s.Name = scope
-	s.Citus = h.Config.Citus.Enabled
-	s.Databases = nil
-	s.PostgresTLS, s.ClosedByDefault = fsm.LinksOff, false // The present clients keep their access.
-	h.Config.Node.ID = uuid.New().String()
-	first, err := newFirstNode(f, h.Config.Complete(), opts)
-	if err != nil {
-		return "", err
-	}
-	first.id.Fixed, first.command.PatroniScope = statedir.FixedKeysOf(h.Config), scope
-	if err := ops.AsError(fsm.NewState().Simulate(f.Now(), first.command)); err != nil {
-		return "", fmt.Errorf("cannot create the cluster: %w", err)
-	}
-	if err := saveTakeoverFiles(ctx, h); err != nil {
-		return "", err
-	}
-	return first.token.Text, first.write(statedir.Dir(h.Config.StateDir))
-}
-
 func joinTakeover(c *cli.Context, h *takeover.Host) error {
-	dir := statedir.Dir(h.Config.StateDir)
 	token, err := cmdutil.ReadToken(c)
-	pending, pendingErr := loadPendingJoin(dir)
-	if err := cmp.Or(err, pendingErr); err != nil {
-		return err
-	}
-	h.Config.Node.ID = pending.NodeID
-	request, err := newJoinRequest(h.Config.Complete(), pending, h.Adopter.Host.Tools().Version.Major())
 	if err != nil {
 		return err
 	}
-	request.PatroniScope = h.Effective["scope"]
-	discard, err := pending.save(dir)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(c.Context, joinTimeout)
-	defer cancel()
-	network := transport.TCP{Source: transport.SourceOf(h.Config.Listen)}
-	response, err := transport.Join(ctx, network, cmp.Or(c.String("join"), token.Server), token, request)
-	if err != nil {
-		if transport.ProvesNodeNotAdded(err) {
-			discard()
-		}
-		return err
-	}
-	if err := saveTakeoverFiles(c.Context, h); err != nil {
-		return err
-	}
-	return applyJoinResponse(dir, &h.Config, pending, response)
-}
-
-// saveTakeoverFiles writes the record of the takeover, the password of the REST API, and the drop-ins for systemd.
-func saveTakeoverFiles(ctx context.Context, h *takeover.Host) error {
-	server, stateDir := h.Adopter.Host, h.Config.StateDir
-	var adoption pghost.AdoptionRecord // The node must know the path of postgresql.conf when it starts.
-	serverDirs := []string{filepath.Dir(server.DataDir)}
-	if h.Record.ConfFile != server.DataPath("postgresql.conf") {
-		adoption.ConfigFile, serverDirs = h.Record.ConfFile, append(serverDirs, filepath.Dir(h.Record.ConfFile))
-	}
-	if err := server.WriteAdoptionRecord(adoption); err != nil {
-		return err
-	}
-	if password := h.Effective["restapi.authentication.password"]; password != "" && h.Config.API.PasswordFile != "" {
-		if err := durable.WritePrivateFile(h.Config.API.PasswordFile, []byte(password)); err != nil {
-			return fmt.Errorf("could not save the password of the REST API: %w", err)
-		}
-	}
-	marker := takeover.MarkerFile(stateDir)
-	if err := h.Record.Service.InstallDropIns(ctx, marker, h.HookRights, serverDirs...); err != nil {
-		return err
-	}
-	return h.Record.Save(stateDir)
+	return enroll.JoinTakeover(c.Context, h, cmp.Or(c.String("join"), token.Server), token)
 }

@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
+	"matriarch/internal/enroll"
 	"matriarch/internal/local/serverconfig"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops"
@@ -45,7 +46,7 @@ func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	if err := checkNotRunning(cfg.RaftDir); err != nil {
+	if err := enroll.CheckNotRunning(cfg.RaftDir); err != nil {
 		return err
 	}
 	if !c.Bool("force") {

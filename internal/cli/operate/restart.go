@@ -139,6 +139,6 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 			errs = append(errs, cmdutil.Usagef("--older-than %q is not a PostgreSQL version, such as 15.18", v))
 		}
 	}
-	o.At, err = cmdutil.ParseSchedule(c.String("at"), f.Now())
+	o.At, err = ops.ParseSchedule(c.String("at"), f.Now())
 	return o, errlist.Join(append(errs, err)...)
 }

@@ -65,7 +65,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	g, groupErr := cmdutil.FindGroup(c, st)
 	to, nodeErr := cmdutil.FindOptionalServer(st.State, c.String("candidate"))
-	at, timeErr := cmdutil.ParseSchedule(c.String("at"), f.Now())
+	at, timeErr := ops.ParseSchedule(c.String("at"), f.Now())
 	o := ops.SwitchoverOptions{
 		Candidate: to.ID, At: at, Force: c.Bool("force"), WaitMoves: c.Duration("wait-moves"),
 		Timeout: c.Duration("wait"),

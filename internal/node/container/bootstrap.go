@@ -1,21 +1,27 @@
 package container
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"matriarch/fsm"
 	"matriarch/internal/backup"
+	"matriarch/internal/backup/newcluster"
 	"matriarch/internal/config"
+	"matriarch/internal/enroll"
 	"matriarch/internal/local/serverconfig"
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 )
 
 // bootstrap creates the cluster, either empty or from the backups that the declaration names.
-func (e *entryPoint) bootstrap(ctx context.Context, enroller Enroller, cfg config.Config, env Environment) error {
+func (e *entryPoint) bootstrap(ctx context.Context, cfg config.Config, env Environment) error {
 	d, err := env.parseDeclaration()
 	if err != nil {
 		return err
@@ -33,7 +39,36 @@ func (e *entryPoint) bootstrap(ctx context.Context, enroller Enroller, cfg confi
 	}
 	e.log.Info("creating a new cluster, because the volumes of all peers are empty", "restore_from", d.Restore.From)
 	settings.Backups = fsm.DefaultSettings().Backups // Creating a repository needs a running server.
-	return enroller.Bootstrap(ctx, cfg, settings, d)
+	opts := enroll.BootstrapOptions{
+		Config: cfg, Settings: settings, HasDatabases: true,
+		DeclaredHBA: d.HBA, DeclaredSettings: slices.Sorted(maps.Keys(d.Settings)),
+	}
+	if r := d.Restore; r.From != "" {
+		from := fsm.Source{Tool: fsm.PgBackRest, Name: r.From + declaration.StanzaSuffix}
+		opts.FromBackup, err = enroll.ParseFromBackupOptions(from, cmp.Or(r.To, fsm.Latest), r.Timelines)
+		if err != nil {
+			return err
+		}
+		opts.FromBackup.LockedRoles = d.ListWithPasswords()
+		opts.FromBackup.Check = func(c newcluster.CopyResult) error { return checkCopyFits(c, cfg, d.MainDatabase) }
+	}
+	if err := enroll.CheckBootstrap(ctx, e.host.ConfigFile, opts); err != nil {
+		return err
+	}
+	_, err = enroll.Bootstrap(ctx, e.host, opts)
+	return err
+}
+
+// checkCopyFits returns an error if a container's variables do not describe the cluster that was restored.
+func checkCopyFits(c newcluster.CopyResult, cfg config.Config, database string) error {
+	if hasCitus := c.Topology != nil; hasCitus != cfg.Citus.Enabled {
+		return fmt.Errorf("the backup needs MATRIARCH_CITUS=%t", hasCitus)
+	}
+	if !slices.Contains(c.Databases, database) {
+		return fmt.Errorf("MATRIARCH_DATABASE is %s, but the backup has the databases %s", database,
+			message.List(c.Databases))
+	}
+	return nil
 }
 
 // checkRolesOfNewCluster returns an error if env names a role for migrations, but the application's role could still

@@ -18,7 +18,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/diagnose/logs"
 	"matriarch/internal/diagnose/preflight"
-	"matriarch/internal/node/container/declaration"
+	"matriarch/internal/enroll"
 	"matriarch/internal/node/container/discovery"
 	"matriarch/internal/ops"
 	"matriarch/internal/ops/admin"
@@ -29,12 +29,6 @@ import (
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 )
-
-// Enroller makes an empty state directory a member, as the commands bootstrap and join do.
-type Enroller interface {
-	Bootstrap(ctx context.Context, cfg config.Config, settings fsm.Settings, d declaration.Declaration) error
-	Join(ctx context.Context, cfg config.Config, invitation discovery.Invitation, roles declaration.Roles) error
-}
 
 const (
 	retryInterval  = 500 * time.Millisecond
@@ -54,6 +48,7 @@ type entryPoint struct {
 	env       Environment
 	volume    Volume
 	log       *slog.Logger
+	host      enroll.Host // prints the notes of a bootstrap or join, but not the warnings
 	startedAt time.Time
 	discovery *discovery.Client
 	agent     supervisor
@@ -69,7 +64,7 @@ type entryPoint struct {
 
 // Run runs a node until ctx ends, and then stops the node. All logs go to out, except that the agent inherits this
 // process's standard output. If the environment or the volume is wrong, Run returns before it changes any data.
-func Run(ctx context.Context, enroller Enroller, out io.Writer) error {
+func Run(ctx context.Context, out io.Writer) error {
 	hostname, hostnameErr := os.Hostname()
 	env, err := ParseEnvironment(os.Environ(), hostname)
 	if err := errlist.Join(hostnameErr, err, checkPlatform(), ImageVolume.checkMounted()); err != nil {
@@ -85,9 +80,10 @@ func Run(ctx context.Context, enroller Enroller, out io.Writer) error {
 	e := &entryPoint{
 		env: env, volume: ImageVolume, log: log, discovery: discovery.NewClient(env.Key, discoveryPort),
 		startedAt: time.Now(), startup: newWaitTracker(log),
+		host: enroll.Host{ConfigFile: ImageVolume.ConfigFile(), Now: time.Now, Err: out, Warn: func(...string) {}},
 	}
 	e.reportFiles(env, errNotApplied)
-	err = e.run(ctx, enroller, out)
+	err = e.run(ctx, out)
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		return nil
 	}
@@ -108,7 +104,7 @@ func checkPlatform() error {
 	return errlist.Join(errs...)
 }
 
-func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) error {
+func (e *entryPoint) run(ctx context.Context, out io.Writer) error {
 	// The servers and the forwarding of logs continue while the node stops.
 	background, endBackground := context.WithCancel(context.WithoutCancel(ctx))
 	var jobs sync.WaitGroup
@@ -130,7 +126,7 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 	if err := e.startServer(background, &jobs, discoveryPort, serveDiscovery); err != nil {
 		return err
 	}
-	if err := e.ensureMember(ctx, enroller, cfg); err != nil {
+	if err := e.ensureMember(ctx, cfg); err != nil {
 		return err
 	}
 	cfg, err = e.saveConfig()

@@ -11,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/config"
+	"matriarch/internal/enroll"
 	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/node/container/discovery"
 	"matriarch/internal/node/membership"
@@ -20,12 +21,13 @@ import (
 	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 	"matriarch/transport"
+	"matriarch/transport/pki"
 	"matriarch/transport/rpc"
 )
 
 // ensureMember bootstraps or joins if the volume is empty. Until ctx ends, it waits for the other containers, and for
 // the operator to correct a declaration from which no cluster can be created.
-func (e *entryPoint) ensureMember(ctx context.Context, enroller Enroller, cfg config.Config) error {
+func (e *entryPoint) ensureMember(ctx context.Context, cfg config.Config) error {
 	for !e.volume.stateDir().Exists() {
 		env, err := e.env.reload()
 		if err != nil {
@@ -39,13 +41,13 @@ func (e *entryPoint) ensureMember(ctx context.Context, enroller Enroller, cfg co
 			return err
 		case discovery.Bootstrap:
 			e.reportFiles(env, errors.New("the cluster is being created"))
-			if err = e.bootstrap(ctx, enroller, cfg, env); err != nil {
+			if err = e.bootstrap(ctx, cfg, env); err != nil {
 				err = declaration.FailedError{Err: err}
 			}
 		case discovery.Join:
 			e.hasSeenCluster.Store(true)
 			member := decision.Members[rand.N(len(decision.Members))]
-			err = e.joinThrough(ctx, member, newInvitationRequest(env, others), enroller, cfg)
+			err = e.joinThrough(ctx, member, newInvitationRequest(env, others), cfg)
 		}
 		if err == nil || isRefusal(err) || e.volume.stateDir().Exists() {
 			return err
@@ -82,13 +84,13 @@ func isRefusal(err error) bool {
 }
 
 func (e *entryPoint) joinThrough(
-	ctx context.Context, member string, request discovery.InvitationRequest, enroller Enroller, cfg config.Config,
+	ctx context.Context, member string, request discovery.InvitationRequest, cfg config.Config,
 ) error {
 	invitation, err := e.discovery.RequestInvitation(ctx, member, request)
 	if err != nil {
 		return err
 	}
-	if err := enroller.Join(ctx, cfg, invitation, e.env.roles()); err != nil {
+	if err := e.join(ctx, cfg, invitation); err != nil {
 		if invitation.MustRestore {
 			return declaration.FailedError{Err: err}
 		}
@@ -96,6 +98,19 @@ func (e *entryPoint) joinThrough(
 	}
 	e.log.Info("joined the cluster", "through", member, "was_member_before", invitation.NodeID != "")
 	return nil
+}
+
+func (e *entryPoint) join(ctx context.Context, cfg config.Config, invitation discovery.Invitation) error {
+	token, err := pki.ParseToken(invitation.Token)
+	if err != nil {
+		return err
+	}
+	opts := enroll.JoinOptions{
+		Config: cfg, Addr: token.Server, Token: token, NodeID: invitation.NodeID,
+		FromBackup: invitation.MustRestore, LockedRoles: e.env.roles().ListWithPasswords(),
+	}
+	_, err = enroll.Join(ctx, e.host, opts, nil)
+	return err
 }
 
 // checkVolumeMatchesCluster returns an error if the volume belongs to another cluster than the peers. A different

@@ -1,4 +1,4 @@
-package host
+package enroll
 
 import (
 	"testing"
@@ -10,7 +10,7 @@ import (
 
 func TestTimelineNeedsNoGroup(t *testing.T) {
 	for _, first := range []string{"9", "0=9"} {
-		opts, err := parseFromBackupOptions(fsm.Source{Name: "shop-0"}, fsm.Latest, []string{first, "2=5"})
+		opts, err := ParseFromBackupOptions(fsm.Source{Name: "shop-0"}, fsm.Latest, []string{first, "2=5"})
 		require.NoError(t, err)
 		require.Equal(t, map[fsm.GroupID]fsm.Timeline{0: 9, 2: 5}, opts.timelines)
 	}

@@ -1,33 +1,25 @@
-package host
+package enroll
 
 import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
-	"matriarch/fsm"
 	"matriarch/internal/config"
+	"matriarch/internal/local/statedir"
 )
 
-func TestListPossibleSecrets(t *testing.T) {
-	p := fsm.Parameters{Values: map[string]string{
-		"archive_command": "AWS_SECRET_ACCESS_KEY=abc wal-g wal-push %p", "app.jwt_secret": "abc",
-		"password_encryption": "md5", "restore_command": "cp /archive/%f %p",
-	}}
-	for line, more := range map[string][]string{
-		"host all all all password":                   nil,
-		"host all all all ldap ldapbindpasswd=abc":    {"pg_hba.conf"},
-		`host all all all radius radiussecrets="abc"`: {"pg_hba.conf"},
-	} {
-		p.HBA = []string{line}
-		want := append([]string{"app.jwt_secret", "archive_command"}, more...)
-		if got := listPossibleSecrets(p); !slices.Equal(got, want) {
-			t.Errorf("%s: got %v, want %v", line, got, want)
+func TestBootstrapOnMemberSuggestsNextStep(t *testing.T) {
+	dir := statedir.Dir(t.TempDir())
+	require.NoError(t, dir.Save(statedir.Identity{ClusterID: "c", NodeID: "n", Name: "db1", Incarnation: 1}))
+	err := CheckNotMember(dir)
+	for _, want := range []string{"already node db1 of cluster c", "matriarch status", "for a new cluster"} {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("CheckNotMember() = %v, want an error that contains %q", err, want)
 		}
 	}
 }

@@ -1,11 +1,10 @@
-package host
+package enroll
 
 import (
 	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
-	"log/slog"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -14,7 +13,6 @@ import (
 
 	"matriarch/citus"
 	"matriarch/fsm"
-	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/local/serverconfig"
 	"matriarch/internal/local/statedir"
@@ -23,75 +21,17 @@ import (
 	"matriarch/internal/util/redact"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
-	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/transport"
 )
 
-// initialData describes existing data with which the first node of a group starts: the data directory of a server that
-// Matriarch takes over (--adopt), or a restored backup of another cluster. The zero value means that there is none.
-type initialData struct {
-	topology   citus.Topology
-	origin     fsm.Origin
-	databases  []string
-	parameters fsm.Parameters // of an adopted server, for the cluster state
-	notes      []string       // what an adoption changes
-	walDigest  []byte         // of a standby that joins its primary's group, as JSON
-	// promote, unless nil, makes the standby of a foreign server a stopped primary. It must precede install.
-	promote func() error
-	// install prepares the data directory to run in the cluster. Its argument has the cluster's passwords.
-	install func(*pgmanager.Instance, transport.JoinResponse) error
-}
-
-// installFor prepares an adopted or restored data directory to run in the cluster. The first node's response has
-// only the cluster's generated passwords. installFor does nothing if there is no such data.
-func (data initialData) installFor(f *cmdutil.Factory, cfg config.Config, res transport.JoinResponse) error {
-	if data.install == nil {
-		return nil
-	}
-	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), res.Secrets[statedir.Superuser],
-		res.Secrets[statedir.Replication])
-	if err != nil {
-		return err
-	}
-	m, err := openInstance(f, pgcfg)
-	if err != nil {
-		return err
-	}
-	defer m.Close()
-	return data.install(m, res)
-}
-
-// addToBootstrap records, in the Raft command that creates the cluster, where the existing data came from and which
-// databases it contains. These databases replace the command's list of databases, or are added to that list if
-// keepDatabases is true.
-func (data initialData) addToBootstrap(first *fsm.Bootstrap, keepDatabases bool) {
-	first.Origin, first.Adopted = data.origin, data.parameters
-	set := &first.Settings
-	if len(data.databases) > 0 && !keepDatabases {
-		set.Databases = nil
-	}
-	for _, db := range data.databases {
-		if !slices.Contains(set.Databases, db) {
-			set.Databases = append(set.Databases, db)
-		}
-	}
-}
-
-// openInstance returns a manager for the local PostgreSQL, for use during bootstrap or join. TLS is turned off, because
-// the node has no server certificates before it first runs.
-func openInstance(f *cmdutil.Factory, cfg pghost.Config) (*pgmanager.Instance, error) {
-	cfg.TLS = false
-	return pgmanager.New(cfg, slog.New(slog.NewTextHandler(f.Err, nil)))
-}
-
 // withAdopter calls do with an Adopter that cannot log in as Matriarch, because its passwords are not the cluster's.
-func withAdopter(f *cmdutil.Factory, cfg config.Config, do func(*adopt.Adopter) error) error {
+func withAdopter(h Host, cfg config.Config, do func(*adopt.Adopter) error) error {
 	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), statedir.NewPassword(), statedir.NewPassword())
 	if err != nil {
 		return err
 	}
-	m, err := openInstance(f, pgcfg)
+	m, err := openInstance(h, pgcfg)
 	if err != nil {
 		return err
 	}
@@ -103,9 +43,9 @@ func withAdopter(f *cmdutil.Factory, cfg config.Config, do func(*adopt.Adopter) 
 // inspectServer examines the server that --adopt takes over, and reads its Citus metadata. If the server does not load
 // Citus, inspectServer disables Citus in cfg.
 func inspectServer(
-	ctx context.Context, f *cmdutil.Factory, cfg *config.Config,
+	ctx context.Context, h Host, cfg *config.Config,
 ) (a adopt.Adoption, topology citus.Topology, err error) {
-	err = withAdopter(f, *cfg, func(ad *adopt.Adopter) (err error) {
+	err = withAdopter(h, *cfg, func(ad *adopt.Adopter) (err error) {
 		a, err = ad.Inspect(ctx)
 		if err != nil || cfg.Citus.Enabled && !a.LoadsCitus() {
 			return err
@@ -123,7 +63,7 @@ func inspectServer(
 	})
 	if err == nil && cfg.Citus.Enabled && !a.LoadsCitus() {
 		cfg.Citus.Enabled = false
-		return inspectServer(ctx, f, cfg) // The minimums of some parameters depend on Citus.
+		return inspectServer(ctx, h, cfg) // The minimums of some parameters depend on Citus.
 	}
 	return a, topology, err
 }
@@ -131,28 +71,32 @@ func inspectServer(
 // inspectAdoptedData inspects the existing PostgreSQL server that --adopt takes over, and copies the settings that
 // belong to this host into cfg. A primary may be running or stopped. isJoin is true for join, and false for bootstrap.
 func inspectAdoptedData(
-	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, opts hostOptions, isJoin bool,
+	ctx context.Context, h Host, cfg *config.Config, opts Options, isJoin bool,
 ) (data initialData, err error) {
 	cfg.PostgreSQL.Superuser = pgformat.AdoptedSuperuser
-	a, topology, err := inspectServer(ctx, f, cfg)
+	a, topology, err := inspectServer(ctx, h, cfg)
 	if err == nil {
 		err = adoptHostSettings(cfg, a)
 	}
 	switch {
 	case err != nil:
 		return data, err
-	case a.IsStandby && !opts.promote && isJoin:
-		return inspectStandby(ctx, f, cfg, a, topology)
-	case a.IsStandby && !opts.promote:
+	case a.IsStandby && !opts.Promote && isJoin:
+		return inspectStandby(ctx, h, cfg, a, topology)
+	case a.IsStandby && !opts.Promote:
 		return data, message.Errorf("the server is a standby:" +
 			"\nHINT: adopt its primary first, and then run 'matriarch join --adopt' here; to move away from that " +
 			"primary, add --promote")
-	case a.IsPromoting && !opts.promote:
+	case a.IsPromoting && !opts.Promote:
+		command := "bootstrap"
+		if isJoin {
+			command = "join"
+		}
 		return data, message.Errorf("the promotion of this server was interrupted:"+
-			"\nHINT: run 'matriarch %s --adopt --promote' again, with the same options", f.Command)
-	case opts.promote && !a.IsStandby && !a.IsPromoting:
+			"\nHINT: run 'matriarch %s --adopt --promote' again, with the same options", command)
+	case opts.Promote && !a.IsStandby && !a.IsPromoting:
 		return data, message.Errorf("the server is not a standby:\nHINT: omit --promote")
-	case opts.promote:
+	case opts.Promote:
 		for _, name := range pgformat.AgentAppliedSettings { // Two clusters must not share an archive.
 			delete(a.Parameters, name)
 		}
@@ -161,17 +105,17 @@ func inspectAdoptedData(
 		topology: topology, origin: fsm.Origin{Awaited: topology.Workers()}, databases: topology.Databases(),
 		parameters: fsm.Parameters{Values: a.Parameters, HBA: a.HBA, Ident: a.Ident},
 	}
-	if err := errlist.Join(adoptGroup(cfg, topology, opts.group, isJoin), data.parameters.Validate()); err != nil {
+	if err := errlist.Join(adoptGroup(cfg, topology, opts.Group, isJoin), data.parameters.Validate()); err != nil {
 		return data, fmt.Errorf("could not adopt %s: %w", cfg.Complete().PostgreSQL.DataDir, err)
 	}
-	data.notes = listAdoptionNotes(ctx, *cfg, a, !isJoin && !opts.promote && len(data.origin.Awaited) > 0)
+	data.notes = listAdoptionNotes(ctx, *cfg, a, !isJoin && !opts.Promote && len(data.origin.Awaited) > 0)
 	warnings := listAdoptionWarnings(a, data.parameters)
 	if risk := pgformat.DescribeUnverifiedLinks(a.Parameters); risk != "" && cfg.Citus.Enabled && !isJoin {
 		warnings = append(warnings, risk)
 	}
-	if opts.promote {
+	if opts.Promote {
 		var more []string
-		more, data.promote, err = planPromotion(ctx, f, *cfg, a, opts.acceptsDataLoss)
+		more, data.promote, err = planPromotion(ctx, h, *cfg, a, opts.AcceptsDataLoss)
 		if err != nil {
 			return data, err
 		}
@@ -179,15 +123,15 @@ func inspectAdoptedData(
 		warnings, a.Running = append(more, warnings...), false
 	}
 	data.notes = append(data.notes, warnings...)
-	if len(warnings) > 0 && !f.DryRun {
-		if err := f.Confirm("yes", "After the adoption, "+strings.Join(warnings, ";\n")+"."); err != nil {
+	if len(warnings) > 0 && h.EndDryRun == nil {
+		if err := h.Confirm("After the adoption, " + strings.Join(warnings, ";\n") + "."); err != nil {
 			return data, fmt.Errorf("%w: %s", err, strings.Join(warnings, "; "))
 		}
 	}
 	data.install = func(m *pgmanager.Instance, _ transport.JoinResponse) error {
 		err := m.Adopter.Adopt(ctx, a)
 		if err == nil {
-			f.Note(data.notes...)
+			h.note(data.notes...)
 		}
 		return err
 	}
@@ -214,16 +158,16 @@ func listAdoptionWarnings(a adopt.Adoption, kept fsm.Parameters) (warnings []str
 	for _, name := range slices.Sorted(maps.Keys(a.Refusals)) {
 		warnings = append(warnings, fmt.Sprintf("%s will not be kept (%s)", name, a.Refusals[name]))
 	}
-	if names := listPossibleSecrets(kept); len(names) > 0 {
+	if names := ListPossibleSecrets(kept); len(names) > 0 {
 		warnings = append(warnings, "operators and arbiters will be able to read what looks like a password in "+
 			strings.Join(names, ", "))
 	}
 	return warnings
 }
 
-// listPossibleSecrets returns the names of the parameters whose values may contain a secret, followed by "pg_hba.conf"
+// ListPossibleSecrets returns the names of the parameters whose values may contain a secret, followed by "pg_hba.conf"
 // if one of its lines does.
-func listPossibleSecrets(p fsm.Parameters) (names []string) {
+func ListPossibleSecrets(p fsm.Parameters) (names []string) {
 	redactor := redact.New(nil)
 	hasSecret := func(text string) bool { return redactor.Clean(text) != text }
 	for _, name := range slices.Sorted(maps.Keys(p.Values)) {

@@ -1,4 +1,4 @@
-package host
+package enroll
 
 import (
 	"bytes"
@@ -13,16 +13,17 @@ import (
 	"github.com/google/renameio/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/version"
+	"matriarch/internal/view"
+	"matriarch/transport/rpc"
 )
 
-// snapshotFile is the JSON file that "matriarch snapshot save" writes. It holds the replicated state, the CA's key and
+// Snapshot is the JSON file that "matriarch snapshot save" writes. It holds the replicated state, the CA's key and
 // the passwords, so anyone who has the file can act as a node.
-type snapshotFile struct {
+type Snapshot struct {
 	Format      int               `json:"format"`
 	Created     time.Time         `json:"created"`
 	Version     string            `json:"version"` // of the binary that wrote it
@@ -36,7 +37,7 @@ type snapshotFile struct {
 	Sum         string            `json:"sha256"` // the checksum of all other fields
 }
 
-func (snap snapshotFile) checksum() (string, error) {
+func (snap Snapshot) checksum() (string, error) {
 	snap.Sum = ""
 	text, err := json.Marshal(snap)
 	if err != nil {
@@ -46,29 +47,35 @@ func (snap snapshotFile) checksum() (string, error) {
 	return hex.EncodeToString(h[:]), nil
 }
 
-// clusterSecrets are the secrets that every database node keeps outside the replicated state.
-type clusterSecrets struct {
+// Secrets are the secrets that every database node keeps outside the replicated state.
+type Secrets struct {
 	ca, caKey []byte // PEM
 	passwords map[string]string
 }
 
-// readClusterSecrets returns the CA with its key, and the generated passwords. On a node it reads them from the state
-// directory. For a remote user it fetches them from the first node that answers.
-func readClusterSecrets(ctx context.Context, cl cmdutil.Client, target cmdutil.Target) (v clusterSecrets, err error) {
-	if target.User == nil {
-		dir := statedir.Dir(target.Node.StateDir)
-		ca, err := dir.CA()
-		if err != nil {
-			return v, err
-		}
-		v.ca = ca.CertPEM()
-		v.caKey, err = ca.KeyPEM()
-		if err != nil {
-			return v, fmt.Errorf("could not read the CA key: %w", err)
-		}
-		v.passwords, err = dir.Secrets()
+// ReadSecrets reads the CA with its key, and the generated passwords, from a database node's state directory.
+func ReadSecrets(dir statedir.Dir) (v Secrets, err error) {
+	ca, err := dir.CA()
+	if err != nil {
 		return v, err
 	}
+	v.ca = ca.CertPEM()
+	v.caKey, err = ca.KeyPEM()
+	if err != nil {
+		return v, fmt.Errorf("could not read the CA key: %w", err)
+	}
+	v.passwords, err = dir.Secrets()
+	return v, err
+}
+
+// StatusSender calls the nodes of a cluster, and reads the status of the first one that answers.
+type StatusSender interface {
+	rpc.Sender
+	Status(ctx context.Context) (view.Status, error)
+}
+
+// FetchSecrets is ReadSecrets for a remote user. It asks the first node that answers.
+func FetchSecrets(ctx context.Context, cl StatusSender) (v Secrets, err error) {
 	st, err := cl.Status(ctx)
 	if err != nil {
 		return v, err
@@ -80,15 +87,16 @@ func readClusterSecrets(ctx context.Context, cl cmdutil.Client, target cmdutil.T
 	}
 	exportCA := certificates.KeysRequest{Do: certificates.KeysExport, CA: passwords.Report.Signing}
 	ca, err := certificates.Keys.Send(ctx, cl, n, exportCA)
-	return clusterSecrets{ca.Cert, ca.Key, passwords.Secrets}, err
+	return Secrets{ca.Cert, ca.Key, passwords.Secrets}, err
 }
 
-func newSnapshotFile(state []byte, v clusterSecrets, now time.Time) (snapshotFile, *fsm.State, error) {
+// NewSnapshot combines a Raft snapshot with the cluster's secrets. It also returns the decoded state.
+func NewSnapshot(state []byte, v Secrets, now time.Time) (Snapshot, *fsm.State, error) {
 	s, err := fsm.ReadSnapshot(bytes.NewReader(state))
 	if err != nil {
-		return snapshotFile{}, nil, err
+		return Snapshot{}, nil, err
 	}
-	snap := snapshotFile{
+	snap := Snapshot{
 		Format: fsm.Format, Created: now.UTC().Truncate(time.Second), Version: version.Number,
 		ClusterID: s.Cluster.ID, Incarnation: s.Cluster.Incarnation, Index: s.Index,
 		State: bytes.TrimSpace(state), CA: string(v.ca), CAKey: string(v.caKey), Secrets: v.passwords,
@@ -97,8 +105,8 @@ func newSnapshotFile(state []byte, v clusterSecrets, now time.Time) (snapshotFil
 	return snap, s, err
 }
 
-// write saves the snapshot in a new file that only its owner can read. It refuses to replace an existing file.
-func (snap snapshotFile) write(path string) error {
+// Write saves the snapshot in a new file that only its owner can read. It refuses to replace an existing file.
+func (snap Snapshot) Write(path string) error {
 	if _, err := os.Lstat(path); err == nil {
 		return message.Errorf("file %s already exists:\nHINT: choose another name for the snapshot", path)
 	}
@@ -112,8 +120,9 @@ func (snap snapshotFile) write(path string) error {
 	return nil
 }
 
-func readSnapshotFile(path string) (snapshotFile, *fsm.State, error) {
-	var snap snapshotFile
+// ReadSnapshot reads a snapshot file, and verifies its checksum. It also returns the decoded state.
+func ReadSnapshot(path string) (Snapshot, *fsm.State, error) {
+	var snap Snapshot
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return snap, nil, fmt.Errorf("could not read the snapshot: %w", err)

@@ -1,4 +1,4 @@
-package host
+package enroll
 
 import (
 	"context"
@@ -7,10 +7,9 @@ import (
 	"time"
 
 	"matriarch/citus"
-	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/util/message"
+	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
 	pghost "matriarch/pgmanager/host"
@@ -20,7 +19,7 @@ import (
 // inspectStandby prepares the adoption of a running standby whose primary Matriarch manages. The standby gets its
 // group's parameters and access rules, so it contributes only the proof of its history.
 func inspectStandby(
-	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, a adopt.Adoption, topology citus.Topology,
+	ctx context.Context, h Host, cfg *config.Config, a adopt.Adoption, topology citus.Topology,
 ) (data initialData, err error) {
 	if g, err := topology.Group(); err == nil && cfg.Node.Group == 0 { // The cluster checks the system identifier.
 		cfg.Node.Group = int(g)
@@ -34,13 +33,13 @@ func inspectStandby(
 		if err := m.Adopter.AdoptStandby(ctx, a, primary); err != nil {
 			return err
 		}
-		f.Note(append(listHostNotes(a), "the standby keeps its data, and gets its group's parameters and access rules",
+		h.note(append(listHostNotes(a), "the standby keeps its data, and gets its group's parameters and access rules",
 			"disable the service that starts this server, and restart it when convenient: matriarch restart --node "+
 				cfg.Node.Name,
 			"once this node runs, drop the standby's former replication slot, if any: matriarch slots drop")...)
 		return nil
 	}
-	err = withAdopter(f, *cfg, func(ad *adopt.Adopter) error {
+	err = withAdopter(h, *cfg, func(ad *adopt.Adopter) error {
 		digest, err := ad.WAL.DigestAll(ctx)
 		if err == nil {
 			data.walDigest, err = json.Marshal(digest)
@@ -57,7 +56,7 @@ const maxShutdownAge = time.Hour
 // planPromotion checks that the source of a standby has stopped. It returns the consequences that the operator must
 // confirm, and the function that promotes the standby.
 func planPromotion(
-	ctx context.Context, f *cmdutil.Factory, cfg config.Config, a adopt.Adoption, acceptsDataLoss bool,
+	ctx context.Context, h Host, cfg config.Config, a adopt.Adoption, acceptsDataLoss bool,
 ) (warnings []string, promote func() error, err error) {
 	var shutdown time.Time
 	checkSource := func(ad *adopt.Adopter) (err error) {
@@ -77,17 +76,17 @@ func planPromotion(
 				"\nDETAIL: it has not replayed a clean shutdown of its source, so commits may be missing:" +
 				"\nHINT: start the source, let the standby catch up, and stop the source with 'pg_ctl stop -m " +
 				"fast'; if the source is lost, add --accept-data-loss")
-		case f.Now().Sub(shutdown) > maxShutdownAge:
+		case h.Now().Sub(shutdown) > maxShutdownAge:
 			return message.Errorf("cannot promote the standby:"+
 				"\nDETAIL: its WAL ends with a shutdown at %s, and the source may have run since:"+
-				"\nHINT: if it has not, add --accept-data-loss", render.Time(shutdown))
+				"\nHINT: if it has not, add --accept-data-loss", view.Time(shutdown, nil))
 		}
 		return nil
 	}
-	if err := withAdopter(f, cfg, checkSource); err != nil {
+	if err := withAdopter(h, cfg, checkSource); err != nil {
 		return nil, nil, err
 	}
-	extent := "this server is a primary with all commits up to its source's shutdown at " + render.Time(shutdown)
+	extent := "this server is a primary with all commits up to its source's shutdown at " + view.Time(shutdown, nil)
 	if shutdown.IsZero() {
 		extent = "this server is a primary that may lack the last commits of its source"
 	}
@@ -97,7 +96,7 @@ func planPromotion(
 		"unlogged tables are empty, the source's logical slots are gone, and no WAL is archived yet",
 	}
 	return warnings, func() error {
-		return withAdopter(f, cfg, func(ad *adopt.Adopter) error {
+		return withAdopter(h, cfg, func(ad *adopt.Adopter) error {
 			if err := checkSource(ad); err != nil { // The operator may have taken a long time to answer.
 				return err
 			}

@@ -1,4 +1,4 @@
-package cmdutil
+package ops
 
 import (
 	"cmp"
@@ -9,7 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/internal/cli/render"
+	"matriarch/internal/util/usage"
+	"matriarch/internal/view"
 )
 
 // timestampPattern matches a date, a time of day with optional seconds, and an optional time zone.
@@ -36,19 +37,19 @@ var zoneOffsets = map[string]string{
 // clock change repeats or skips.
 func ParsePastTime(text string, now time.Time) (time.Time, error) {
 	if text == "" {
-		return now, Usagef("--to is missing:\nHINT: give a time, the name of a restore point, or latest")
+		return now, usage.Errorf("--to is missing:\nHINT: give a time, the name of a restore point, or latest")
 	}
 	t, err := parseTimestamp("--to", text, now.Location())
 	switch {
 	case errors.Is(err, errNotTimestamp):
-		return now, Usagef("--to %q is not a time:"+
+		return now, usage.Errorf("--to %q is not a time:"+
 			"\nHINT: write 2026-12-21 02:10:30, optionally followed by a time zone such as +01:00, CET or "+
 			"Europe/Paris", text)
 	case err != nil:
 		return now, err
 	case t.After(now):
 		return now, fmt.Errorf("restore target %s is in the future: the current time is %s",
-			render.Time(t), render.Time(now))
+			view.Time(t, nil), view.Time(now, nil))
 	}
 	return t, nil
 }
@@ -67,9 +68,9 @@ func ParseSchedule(text string, now time.Time) (time.Time, error) {
 	t, err := parseTimestamp("--at", text, now.Location())
 	switch {
 	case errors.Is(err, errNotTimestamp):
-		err = Usagef("--at %q is not a time:\nHINT: use 2026-03-01T03:00:00Z or 03:00", text)
+		err = usage.Errorf("--at %q is not a time:\nHINT: use 2026-03-01T03:00:00Z or 03:00", text)
 	case err == nil && !t.After(now):
-		err = fmt.Errorf("--at %s is in the past: the current time is %s", text, render.Time(now))
+		err = fmt.Errorf("--at %s is in the past: the current time is %s", text, view.Time(now, nil))
 	}
 	return t.UTC(), err
 }
@@ -102,7 +103,7 @@ func parseTimestamp(flag, text string, local *time.Location) (time.Time, error) 
 	}
 	zone, ok := findZone(m[4], local)
 	if !ok {
-		return time.Time{}, Usagef("%s %q has the unknown or ambiguous time zone %q:"+
+		return time.Time{}, usage.Errorf("%s %q has the unknown or ambiguous time zone %q:"+
 			"\nHINT: use a UTC offset such as -06:00, or a zone name such as America/Chicago", flag, text, m[4])
 	}
 	return requireUniqueInstant(flag, text, wall, zone)
@@ -114,13 +115,13 @@ func requireUniqueInstant(flag, text string, wall time.Time, zone *time.Location
 	occurrences, candidates := resolveWallTime(wall, zone)
 	switch len(occurrences) {
 	case 0:
-		return time.Time{}, Usagef("%s %q does not exist, because the clocks are set forward at that time:"+
+		return time.Time{}, usage.Errorf("%s %q does not exist, because the clocks are set forward at that time:"+
 			"\nHINT: write %s", flag, text, joinAlternatives(candidates))
 	case 1:
 		return occurrences[0], nil
 	}
-	return time.Time{}, Usagef("%s %q is ambiguous, because the clocks are set back at that time:\nHINT: write %s",
-		flag, text, joinAlternatives(occurrences))
+	return time.Time{}, usage.Errorf("%s %q is ambiguous, because the clocks are set back at that time:"+
+		"\nHINT: write %s", flag, text, joinAlternatives(occurrences))
 }
 
 // findZone resolves the time zone of a timestamp. The argument name is a UTC offset, an abbreviation, a name such as
