@@ -99,7 +99,6 @@ linters:
             - matriarch/transport
             - matriarch/consensus
             - matriarch/internal/util/osuser$
-            - matriarch/internal/util/jobwatch$
             - matriarch/internal/util/durable$
             - matriarch/internal/util/limit$
             - matriarch/internal/util/poll$
@@ -137,7 +136,7 @@ linters:
         message:
           list-mode: strict
           files: ["**/internal/util/message/*.go", "!$test"]
-          allow: [crypto/rand$, errors$, fmt$, regexp$, slices$, strconv$, strings$, unicode$] # Pure packages import this one.
+          allow: [crypto/rand$, errors$, fmt$, regexp$, slices$, strconv$, strings$, time$, unicode$] # Pure packages import this one.
         osuser:
           list-mode: strict
           files: ["**/internal/util/osuser/*.go", "!$test"]
@@ -193,7 +192,7 @@ linters:
         terminal:
           list-mode: strict
           files: ["**/internal/util/tty/*.go", "**/internal/util/progress/*.go", "!$test"]
-          allow: [$gostd, golang.org/x/term, github.com/jedib0t/go-pretty/v6, matriarch/fsm$, matriarch/internal/util/progress$]
+          allow: [$gostd, golang.org/x/term, github.com/jedib0t/go-pretty/v6, matriarch/internal/util/progress$]
         metrics:
           list-mode: strict
           files: ["**/internal/api/metrics/*.go", "!$test"]
@@ -391,7 +390,7 @@ linters:
           list-mode: lax
           files: ["**/internal/util/**", "!$test"]
           deny: [{ pkg: matriarch, desc: "the core imports these helpers" }]
-          allow: [matriarch/fsm$, matriarch/internal/util]
+          allow: [matriarch/internal/util]
         node:
           list-mode: lax
           files: ["$all", "!**/internal/cli/host/run.go"]

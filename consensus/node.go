@@ -15,12 +15,11 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
-	"matriarch/internal/util/jobwatch"
 	"matriarch/internal/util/poll"
 	"matriarch/transport"
 )
 
-// Config configures a Node. Seeds, Contacts, Log, Jobs, Timing and the functions are optional.
+// Config configures a Node. Seeds, Contacts, Log, Timing and the functions are optional.
 type Config struct {
 	ID        fsm.NodeID
 	Name      string                // for display
@@ -41,8 +40,9 @@ type Config struct {
 	Client *transport.Client
 	Clock  lease.Clock // the clock for all lease deadlines
 	Log    *slog.Logger
-	Jobs   *jobwatch.Tracker
-	Timing Timing
+	// RecordJob receives the result of each run of a background job, such as a snapshot.
+	RecordJob func(fsm.Job, error)
+	Timing    Timing
 
 	// Apply applies one log entry to a state, and defaults to fsm.Apply. Simulated nodes in one process may share its
 	// results, which are deterministic.
@@ -303,7 +303,7 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 			err = errors.Join(err, n.net.Close())
 		}
 	}()
-	snaps := watchedSnapshots{n.snaps, n.cfg.Jobs}
+	snaps := watchedSnapshots{n.snaps, n.recordJob}
 	rf, err = raft.NewRaft(c, termGuard{n.machine}, logs, n.store, snaps, n.net)
 	if err != nil {
 		return nil, fmt.Errorf("could not start Raft in %s: %w", n.cfg.Dir, err)
@@ -367,4 +367,10 @@ func (n *Node) fatal(err error) {
 	}
 	n.cfg.Log.Error("this node must stop because of a fatal Raft error", "error", err)
 	n.cancel()
+}
+
+func (n *Node) recordJob(job fsm.Job, err error) {
+	if n.cfg.RecordJob != nil {
+		n.cfg.RecordJob(job, err)
+	}
 }

@@ -7,7 +7,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"matriarch/fsm"
-	"matriarch/internal/util/jobwatch"
 	"matriarch/internal/util/osuser"
 )
 
@@ -65,7 +64,7 @@ func (s sink) Cancel() error { return osuser.WithOwnRights(s.SnapshotSink.Cancel
 // grows without limit.
 type watchedSnapshots struct {
 	raft.SnapshotStore
-	jobs *jobwatch.Tracker
+	recordJob func(fsm.Job, error)
 }
 
 // Create implements raft.SnapshotStore.
@@ -74,15 +73,15 @@ func (s watchedSnapshots) Create(
 ) (raft.SnapshotSink, error) {
 	out, err := s.SnapshotStore.Create(v, index, term, c, at, t)
 	if err != nil {
-		s.jobs.Record(fsm.JobRaftSnapshot, err)
+		s.recordJob(fsm.JobRaftSnapshot, err)
 		return nil, err
 	}
-	return &watchedSink{SnapshotSink: out, jobs: s.jobs}, nil
+	return &watchedSink{SnapshotSink: out, recordJob: s.recordJob}, nil
 }
 
 type watchedSink struct {
 	raft.SnapshotSink
-	jobs      *jobwatch.Tracker
+	recordJob func(fsm.Job, error)
 	hasFailed bool // Closing a sink again succeeds, which must not count as a written snapshot.
 }
 
@@ -105,6 +104,6 @@ func (s *watchedSink) Close() error {
 func (s *watchedSink) recordResult(err error) {
 	if !s.hasFailed {
 		s.hasFailed = err != nil
-		s.jobs.Record(fsm.JobRaftSnapshot, err)
+		s.recordJob(fsm.JobRaftSnapshot, err)
 	}
 }

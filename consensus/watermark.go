@@ -95,7 +95,7 @@ func (n *Node) advanceWatermark(ctx context.Context) error {
 			if err := w.write(file, s); err != nil {
 				return err
 			}
-			n.cfg.Jobs.Record(fsm.JobRaftWatermark, nil)
+			n.recordJob(fsm.JobRaftWatermark, nil)
 		}
 		select {
 		case <-applied:
@@ -124,7 +124,7 @@ func (n *Node) maintainLog(ctx context.Context) {
 			n.cfg.Log.Warn("could not record the applied Raft index: if this node's Raft log is replaced by an "+
 				"older copy, the node may not detect it", "error", err)
 		}
-		n.cfg.Jobs.Record(fsm.JobRaftWatermark, err)
+		n.recordJob(fsm.JobRaftWatermark, err)
 		if !poll.Sleep(ctx, retryDelay) {
 			return
 		}

@@ -9,24 +9,9 @@ import (
 	"matriarch/internal/util/message"
 )
 
-// FormatDuration formats d like time.Duration.String, but counts whole days and omits units that are zero: "7d",
-// "1d12h", "1m", "1.5s". ParseDuration reads the result.
-func FormatDuration(d time.Duration) string {
-	if d < time.Minute {
-		return d.String()
-	}
-	var b strings.Builder
-	for i, unit := range []time.Duration{day, time.Hour, time.Minute} {
-		if d >= unit {
-			fmt.Fprintf(&b, "%d%c", int64(d/unit), "dhm"[i])
-			d %= unit
-		}
-	}
-	if d > 0 {
-		b.WriteString(d.String())
-	}
-	return b.String()
-}
+// FormatDuration formats d with whole days, and without units that are zero: "7d", "1d12h", "1m", "1.5s".
+// ParseDuration reads the result.
+func FormatDuration(d time.Duration) string { return message.FormatDuration(d) }
 
 // ParseDuration parses text like time.ParseDuration, but also accepts a leading number of whole days, as in "7d" or
 // "1d12h". A day has 24 hours.

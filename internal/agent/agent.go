@@ -12,10 +12,10 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent/health"
-	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/agent/nodeprogress"
+	"matriarch/internal/local/jobwatch"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
-	"matriarch/internal/util/progress"
 )
 
 // ErrRemoved is returned by Run when the node was removed from the cluster permanently.
@@ -124,7 +124,7 @@ type Agent struct {
 	reconnect reconnectTracker
 	trial     trialTracker
 	route     routeTracker
-	progress  progress.ReportTracker
+	progress  nodeprogress.ReportTracker
 	callbacks callbackTracker
 	upgrade   upgradeStallTracker
 }

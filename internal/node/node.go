@@ -365,7 +365,7 @@ func (n *node) openPeerPort() (err error) {
 		Seeds: e.KnownPeers(), Contacts: e.Config.Peers,
 		Mux: e.Mux, Dialer: e.Dialer, RPC: n.rpc, Client: e.Client, Clock: clock, Log: e.Log,
 		OnChange: n.onStateChange, OnTick: n.metrics.ObserveTick, Lead: n.lead,
-		WatermarkFile: e.Dir.WatermarkFile(), Jobs: &e.Jobs, SiteFailover: n.site.FoundedBy(),
+		WatermarkFile: e.Dir.WatermarkFile(), RecordJob: e.Jobs.Record, SiteFailover: n.site.FoundedBy(),
 		CountDiskWrites: raftDisk.CountWrites, OnConfirm: n.onStateConfirmed,
 	})
 	e.IsRaftOpen.Store(err == nil)

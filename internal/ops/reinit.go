@@ -8,6 +8,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/agent/nodeprogress"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
@@ -83,7 +84,7 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 			return false, nil
 		}
 		failure = cmp.Or(self.LastFailure, failure)
-		task := progress.Task{Name: name, Stats: progress.OfReport(self.Report)}
+		task := progress.Task{Name: name, Stats: nodeprogress.OfReport(self.Report)}
 		task.Activity = cmp.Or(task.Activity, self.Report.State.Phrase())
 		if self.LastFailure != "" && self.Job == "" {
 			task.Stats = progress.Stats{Activity: self.LastFailure}

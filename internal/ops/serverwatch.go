@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/agent/nodeprogress"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
@@ -71,7 +72,7 @@ func (w *serverWatch) show(st view.Status) {
 		w.r.ShowProgress(progress.Task{Name: st.Name, Stats: w.meter.Measure(time.Now(), stats)})
 	case replayer.Report.ToReplay > 0: // No replay excuses a checkpoint that stands still.
 		now.replayed = replayer.Report.Replayed
-		w.r.ShowProgress(progress.Task{Name: replayer.Name, Stats: progress.OfReport(replayer.Report)})
+		w.r.ShowProgress(progress.Task{Name: replayer.Name, Stats: nodeprogress.OfReport(replayer.Report)})
 	default:
 		w.r.ShowProgress()
 	}

@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/agent/nodeprogress"
 	"matriarch/internal/util/progress"
 )
 
@@ -124,7 +125,7 @@ func newMember(st Status, n fsm.Node) Member {
 		m.Silent, m.State = true, "unknown" // Only a leader gets keepalives.
 	}
 	if !m.Silent {
-		m.Progress = progress.OfReport(r)
+		m.Progress = nodeprogress.OfReport(r)
 	}
 	if m.State == fsm.StateStreaming {
 		m.Upstream, m.Fallback = st.State.Name(r.Via), describeProblem(r.Conditions, "upstream-unused")

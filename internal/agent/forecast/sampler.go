@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/local/jobwatch"
 	"matriarch/pgmanager"
 )
 

@@ -9,7 +9,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/coded"
 	"matriarch/fsm/decide"
-	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/local/jobwatch"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"

@@ -10,8 +10,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/agent/forecast"
+	"matriarch/internal/local/jobwatch"
 	"matriarch/internal/util/dnscache"
-	"matriarch/internal/util/jobwatch"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/hostcheck"

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/local/jobwatch"
 	"matriarch/internal/util/message"
 	"matriarch/pgmanager"
 )

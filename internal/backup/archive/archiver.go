@@ -13,7 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/backup"
-	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/local/jobwatch"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"

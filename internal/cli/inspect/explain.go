@@ -11,11 +11,11 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/agent/nodeprogress"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/leader"
 	"matriarch/internal/util/message"
-	"matriarch/internal/util/progress"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
@@ -122,7 +122,7 @@ func describeNode(n fsm.Node, own view.Status) string {
 	case r.State == fsm.StateStreaming:
 		return fmt.Sprintf("%s is a streaming standby%s.", n.Name, label.Of())
 	}
-	return fmt.Sprintf("%s%s is not streaming: %s.", n.Name, label.Of(), cmp.Or(progress.OfReport(r).String(),
+	return fmt.Sprintf("%s%s is not streaming: %s.", n.Name, label.Of(), cmp.Or(nodeprogress.OfReport(r).String(),
 		r.State.Phrase()))
 }
 

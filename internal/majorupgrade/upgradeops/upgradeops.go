@@ -14,6 +14,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/agent/nodeprogress"
 	"matriarch/internal/backup/backupops"
 	"matriarch/internal/majorupgrade"
 	"matriarch/internal/ops"
@@ -260,7 +261,7 @@ func describeFailure(n fsm.Node) string {
 func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
 	s, u := st.State, st.State.Cluster.Upgrade
 	add := func(n fsm.Node, activity string) {
-		task := progress.Task{Name: n.Name, Stats: progress.OfReport(n.Report)}
+		task := progress.Task{Name: n.Name, Stats: nodeprogress.OfReport(n.Report)}
 		task.Activity = cmp.Or(task.Activity, activity)
 		tasks = append(tasks, task)
 	}

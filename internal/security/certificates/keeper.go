@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/local/jobwatch"
 	"matriarch/internal/local/statedir"
-	"matriarch/internal/util/jobwatch"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	pghost "matriarch/pgmanager/host"

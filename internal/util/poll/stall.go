@@ -6,7 +6,7 @@ import (
 	"math"
 	"time"
 
-	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // StallTimer measures for how long some work has made no progress. P is any value that changes while the work advances,
@@ -28,7 +28,7 @@ func (t *StallTimer[P]) Observe(now time.Time, progress P) time.Duration {
 // StalledError means that WhileAdvancing has given up. It matches context.DeadlineExceeded.
 type StalledError struct{ Limit time.Duration }
 
-func (e *StalledError) Error() string { return "no progress for " + fsm.FormatDuration(e.Limit) }
+func (e *StalledError) Error() string { return "no progress for " + message.FormatDuration(e.Limit) }
 
 func (e *StalledError) Unwrap() error { return context.DeadlineExceeded }
 

@@ -1,10 +1,13 @@
-package progress
+// Package nodeprogress adds the progress of a clone, a rewind or a long WAL replay to a node's report, and reads it
+// from there.
+package nodeprogress
 
 import (
 	"cmp"
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/progress"
 )
 
 // A standby starts to report the progress of its WAL replay when it lags by longReplayLag bytes. It stops when the lag
@@ -17,7 +20,7 @@ const (
 // ReportTracker estimates the rate and the remaining time of a node's clone, rewind or long WAL replay from the node's
 // successive reports.
 type ReportTracker struct {
-	meter       Meter
+	meter       progress.Meter
 	replayStart fsm.LSN // where the long replay began, or 0 if there is none
 }
 
@@ -53,15 +56,15 @@ func (p *ReportTracker) AddToReport(
 
 // OfReport extracts the progress of a clone, a rewind or a long WAL replay from a node's report. It returns the zero
 // value if none is running.
-func OfReport(r fsm.Report) Stats {
-	f := Stats{Activity: "cloning", Done: r.Copied, Total: r.ToCopy, Rate: r.Rate, Left: r.TimeLeft}
+func OfReport(r fsm.Report) progress.Stats {
+	f := progress.Stats{Activity: "cloning", Done: r.Copied, Total: r.ToCopy, Rate: r.Rate, Left: r.TimeLeft}
 	switch {
 	case r.ToReplay > 0:
 		f.Activity = "replaying WAL"
 		f.Done = r.Replayed
 		f.Total = r.ToReplay
 	case r.ToCopy <= 0:
-		return Stats{}
+		return progress.Stats{}
 	case r.State == fsm.StateRewinding:
 		f.Activity = string(r.State)
 	}

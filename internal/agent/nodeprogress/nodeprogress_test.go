@@ -1,4 +1,4 @@
-package progress
+package nodeprogress
 
 import (
 	"testing"
