@@ -315,7 +315,7 @@ linters:
           files: ["**/internal/switchover/**", "!$test"]
           deny: *layers
           allow: [matriarch/internal/util, matriarch/internal/local, matriarch/internal/leader,
-            matriarch/internal/proxy, matriarch/internal/view, matriarch/internal/ops, matriarch/internal/switchover]
+            matriarch/internal/proxy, matriarch/internal/ops/admin, matriarch/internal/switchover]
         layer-security:
           list-mode: lax
           files: ["**/internal/security/**", "!$test"]

@@ -141,6 +141,13 @@ type OperationPut struct {
 	Operation Operation `json:"operation"`
 }
 
+// ImmediateOperation returns the command for an operation that is not scheduled, as an argument for State.Refusals.
+// The command has no ID and no author, and must not be submitted. The candidate may be empty. The command overrides the
+// setting automatic_failover, as every operator's request does.
+func ImmediateOperation(id GroupID, kind OperationKind, to NodeID) OperationPut {
+	return OperationPut{Group: id, Operation: Operation{Kind: kind, To: to, OverridesFailoverOff: true}}
+}
+
 // Kind implements Command.
 func (OperationPut) Kind() string { return "operation_put" }
 

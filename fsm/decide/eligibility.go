@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // maxPreferredBacklog is the most WAL, in bytes, that a candidate may have left to replay, and still be preferred.
@@ -133,6 +134,21 @@ func ChooseSwitchoverCandidate(
 		}
 		return fsm.Reason{}
 	})
+}
+
+// CheckCandidateHost returns an error if the switchover op must not promote the candidate, because its host would serve
+// the data worse than the primary's. A forced switchover and one from an unhealthy primary accept every host. A node
+// that is stopping refuses only a host that would give wrong results, because a failover would accept the others.
+func CheckCandidateHost(s *fsm.State, op fsm.Operation, candidate fsm.NodeID) error {
+	n := s.Nodes[candidate]
+	why, isNodeStop := HostObstacle(s, n), op.By.Kind == fsm.AuthorNodeStop
+	switch {
+	case isNodeStop && WouldMissort(s, n):
+		return errors.New(why.String())
+	case why.IsZero() || isNodeStop || op.Force || op.FromUnhealthy:
+		return nil
+	}
+	return message.Errorf("%s;\nHINT: accept that with 'matriarch switchover%s --force'", why, s.Label(n.Group).Flag())
 }
 
 // chooseEligible returns the best standby that has no obstacle to becoming primary, according to the function

@@ -62,6 +62,18 @@ func TestHostIsComparedWithThePrimarys(t *testing.T) {
 	require.Equal(t, newer, WorstHostFault(v.State, v.State.Nodes["b"]))
 }
 
+func TestCheckCandidateHost(t *testing.T) {
+	s := election(held, setRole("a", fsm.RolePrimary), withOtherCollation("b"), withoutLibrary("c")).State
+	for _, candidate := range []fsm.NodeID{"b", "c"} {
+		require.ErrorContains(t, CheckCandidateHost(s, fsm.Operation{}, candidate), "--force")
+		require.NoError(t, CheckCandidateHost(s, fsm.Operation{Force: true}, candidate))
+		require.NoError(t, CheckCandidateHost(s, fsm.Operation{FromUnhealthy: true}, candidate))
+	}
+	stop := fsm.Operation{By: fsm.Author{Kind: fsm.AuthorNodeStop}}
+	require.EqualError(t, CheckCandidateHost(s, stop, "b"), HostObstacle(s, s.Nodes["b"]).String())
+	require.NoError(t, CheckCandidateHost(s, stop, "c"))
+}
+
 func TestAnswerRevealsUnreportedHostFault(t *testing.T) {
 	upgraded := rec("b", 300)
 	upgraded.HostFault = otherCollation

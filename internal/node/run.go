@@ -18,10 +18,10 @@ import (
 	"matriarch/internal/diagnose/preflight"
 	"matriarch/internal/local/serverconfig"
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/node/handover"
 	"matriarch/internal/node/membership"
 	"matriarch/internal/node/process"
 	"matriarch/internal/site"
-	"matriarch/internal/switchover"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/util/version"
@@ -189,9 +189,9 @@ func (n *node) handleSignals(
 	}
 	if first == syscall.SIGINT && n.Env.Management.IsActive() {
 		n.systemd.Stopping("shutting down; a primary switches over first")
-		handover := n.newHandover()
+		h := n.newHandover()
 		if n.pg != nil {
-			go n.extendStopTimeout(handover.ReadProgress)
+			go n.extendStopTimeout(h.ReadProgress)
 		}
 		// A suspended primary answers nothing, and needs the rest of its lease for a clean shutdown.
 		hctx, cancel := poll.While(ctx, func() bool { return n.pg == nil || !n.agent.IsSuspended() })
@@ -202,26 +202,26 @@ func (n *node) handleSignals(
 			case <-hctx.Done():
 			}
 		}()
-		handover.Run(hctx)
+		h.Run(hctx)
 		cancel()
 	}
 	cancelNode(signalError{first})
 }
 
-func (n *node) newHandover() *switchover.Handover {
-	handover := &switchover.Handover{
+func (n *node) newHandover() *handover.Handover {
+	h := &handover.Handover{
 		Env: n.Env, PG: n.pg, AnnounceLeaving: n.member.AnnounceLeaving, RefuseReaders: n.member.RefuseReaders,
 	}
 	if n.proxy != nil {
-		handover.DrainProxy = n.proxy.Drain
+		h.DrainProxy = n.proxy.Drain
 	}
-	return handover
+	return h
 }
 
 // extendStopTimeout logs the progress of the node's stop, and keeps systemd from killing the node meanwhile. It never
 // returns.
-func (n *node) extendStopTimeout(readProgress func() switchover.Progress) {
-	var last switchover.Progress
+func (n *node) extendStopTimeout(readProgress func() handover.Progress) {
+	var last handover.Progress
 	for range time.Tick(5 * time.Second) {
 		if now := readProgress(); now != last {
 			written := max(last.Checkpoint.Written, now.Checkpoint.Written) // It is 0 once the checkpoint has ended.

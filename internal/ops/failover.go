@@ -46,7 +46,7 @@ func (r *Runner) PlanFailover(
 		err = errlist.Join(err, checkSurvivorCanOpen(st, g, o.Candidate))
 	}
 	if err != nil {
-		return nil, WithRefusals(err, st.State, ImmediateOperation(g.ID, fsm.Failover, o.Candidate))
+		return nil, WithRefusals(err, st.State, fsm.ImmediateOperation(g.ID, fsm.Failover, o.Candidate))
 	}
 	p := r.planOperation(g, fsm.Failover, o.Timeout)
 	p.Operation.To = to

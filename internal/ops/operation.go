@@ -19,13 +19,6 @@ func NewOperation(kind fsm.OperationKind, by fsm.Author, now time.Time) fsm.Oper
 	return fsm.Operation{ID: uuid.New().String(), Kind: kind, By: by, At: now.UTC().Truncate(time.Millisecond)}
 }
 
-// ImmediateOperation returns the command for an operation that is not scheduled, as an argument for CheckPreconditions
-// or WithRefusals. The command has no ID and no author, and must not be submitted. The candidate may be empty. The
-// command overrides the setting automatic_failover, as every operator's request does.
-func ImmediateOperation(id fsm.GroupID, kind fsm.OperationKind, to fsm.NodeID) fsm.OperationPut {
-	return fsm.OperationPut{Group: id, Operation: fsm.Operation{Kind: kind, To: to, OverridesFailoverOff: true}}
-}
-
 // OperationPlan is a validated request for a switchover, a failover or the restart of a primary. It has not been
 // submitted yet.
 type OperationPlan struct {

@@ -7,7 +7,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
-	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 )
 
@@ -86,22 +85,13 @@ func (p *OperationPlan) CheckSwitchover(ctx context.Context, st view.Status) err
 			return nil
 		}
 		to, err := decide.ChooseSwitchoverCandidate(st.State, st.State.Groups[p.Group], op.To, st.SinceKeepalive)
-		if err != nil || op.Force {
+		if err != nil {
 			return err
 		}
-		return CheckHost(st.State, to)
+		return decide.CheckCandidateHost(st.State, op, to)
 	})
 	if err != nil {
 		return Refusef("%v", err)
-	}
-	return nil
-}
-
-// CheckHost returns an error if the candidate's host would serve the data worse than the primary's.
-func CheckHost(s *fsm.State, candidate fsm.NodeID) error {
-	if why := decide.HostObstacle(s, s.Nodes[candidate]); !why.IsZero() {
-		return message.Errorf("%s;\nHINT: accept that with 'matriarch switchover%s --force'", why,
-			s.Label(s.Nodes[candidate].Group).Flag())
 	}
 	return nil
 }

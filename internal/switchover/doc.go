@@ -8,6 +8,4 @@
 //  4. Promote: the candidate is elected and promoted. The phases 3 and 4 use the code of a failover.
 //  5. Resume: [Planner.WaitOpen] waits for the new primary, and the pause's Resume method updates pg_dist_node and lets
 //     the clients continue.
-//
-// On a node that is being stopped, the [Handover] requests a switchover or leaves the synchronous standbys.
 package switchover

@@ -28,10 +28,11 @@ func (pl Planner) checkLockHolders(ctx context.Context, s *fsm.State, g fsm.Grou
 	}
 	return message.Errorf("sessions have worked under an advisory lock for %s, as a migration does: %s;"+
 		"\nHINT: wait until they have finished, or end them with --force",
-		fsm.FormatDuration(limit), describeLockHolders(holders))
+		fsm.FormatDuration(limit), DescribeLockHolders(holders))
 }
 
-func describeLockHolders(holders []pgmanager.LockHolder) string {
+// DescribeLockHolders lists the processes with their users and databases.
+func DescribeLockHolders(holders []pgmanager.LockHolder) string {
 	var texts []string
 	for _, h := range holders {
 		texts = append(texts, fmt.Sprintf("process %d (user %q, database %q)", h.PID, h.User, h.Database))

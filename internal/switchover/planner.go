@@ -12,7 +12,6 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
 	"matriarch/internal/local/env"
-	"matriarch/internal/ops"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/message"
@@ -101,12 +100,13 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 		if err != nil {
 			return "", err
 		}
-		if n := s.Nodes[to]; g.Op.By.Kind == fsm.AuthorNodeStop && decide.WouldMissort(s, n) {
-			return "", refusal{fsm.ReasonNoSuccessor.With(errors.New(decide.HostObstacle(s, n).String()))}
+		hostErr := decide.CheckCandidateHost(s, *g.Op, to)
+		if hostErr != nil && g.Op.By.Kind == fsm.AuthorNodeStop {
+			return "", refusal{fsm.ReasonNoSuccessor.With(hostErr)}
 		}
 		// After another refusal to a stopping node, the failover would have the same effects.
 		if !g.Op.Force && !g.Op.FromUnhealthy && g.Op.By.Kind != fsm.AuthorNodeStop {
-			err = errlist.Join(pl.checkSlots(ctx, s, g), ops.CheckHost(s, to))
+			err = errlist.Join(pl.checkSlots(ctx, s, g), hostErr)
 		}
 		if err != nil {
 			return "", errlist.Join(err, pl.checkReportedReplay(ctx, s, g, to))
@@ -317,7 +317,12 @@ func (pl Planner) DryRun(ctx context.Context, q leader.SwitchoverCheck) (fsm.Nod
 		return "", fmt.Errorf("group %d does not exist", q.Group)
 	}
 	// The other checks need an open primary that Matriarch manages.
-	if err := ops.CheckPreconditions(s, ops.ImmediateOperation(g.ID, fsm.Switchover, q.To)); err != nil {
+	put := fsm.ImmediateOperation(g.ID, fsm.Switchover, q.To)
+	var refusals []error
+	for _, res := range s.Refusals(put) {
+		refusals = append(refusals, res.Err())
+	}
+	if err := errlist.Join(refusals...); err != nil {
 		return "", err
 	}
 	ctx, cancel := context.WithTimeout(ctx, dryRunTimeout)
@@ -332,7 +337,8 @@ func (pl Planner) DryRun(ctx context.Context, q leader.SwitchoverCheck) (fsm.Nod
 	ctx, cancelChecks := limitIfRefused(ctx, err)
 	defer cancelChecks()
 	if !q.Force {
-		err = errlist.Join(err, pl.checkSlots(ctx, s, g), ops.CheckHost(s, to), pl.checkLockHolders(ctx, s, g))
+		err = errlist.Join(err, pl.checkSlots(ctx, s, g), decide.CheckCandidateHost(s, put.Operation, to),
+			pl.checkLockHolders(ctx, s, g))
 	}
 	return to, cmp.Or(errlist.Join(err, pl.previewPause(ctx, l.Term(), s, q)), ctx.Err())
 }

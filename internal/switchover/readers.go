@@ -16,8 +16,8 @@ import (
 // readersQuietTime is how long a standby must have no readers, because a proxy may learn late that it is stopping.
 const readersQuietTime = 250 * time.Millisecond
 
-// getDrainLimit returns how long a server that is about to stop waits for its clients' transactions.
-func getDrainLimit(s *fsm.State) time.Duration {
+// GetDrainLimit returns how long a server that is about to stop waits for its clients' transactions.
+func GetDrainLimit(s *fsm.State) time.Duration {
 	return session.DismissalGrace + s.Cluster.Settings.PauseLockTimeout
 }
 
@@ -33,7 +33,7 @@ func AwaitReadersLeft(ctx context.Context, e *env.Env, server fsm.NodeID) {
 		return group == 0 && n.Proxy.StandbyAddress == ""
 	})
 	request, lastBusy := proxy.HoldRequest{Action: proxy.CountReaders, Group: group, Candidate: server}, time.Now()
-	_ = poll.Within(ctx, getDrainLimit(s), func(ctx context.Context) (bool, error) {
+	_ = poll.Within(ctx, GetDrainLimit(s), func(ctx context.Context) (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, countTimeout)
 		defer cancel()
 		var readers proxy.HoldResult

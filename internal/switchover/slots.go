@@ -83,7 +83,7 @@ func (pl Planner) awaitSlotCopies(ctx context.Context, s *fsm.State, g fsm.Group
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var steps atomic.Int64
-	go countCopySteps(ctx, pl.Env.Router, s.Nodes[to], &steps)
+	go CountCopySteps(ctx, pl.Env.Router, s.Nodes[to], &steps)
 	var missing []string
 	hasWaited := false
 	began := time.Now()
@@ -125,8 +125,8 @@ func (pl Planner) awaitSlotCopies(ctx context.Context, s *fsm.State, g fsm.Group
 	return refusal{fsm.ReasonSlotsNotCopied.With(s.Name(to), fsm.SlotCopiesMissing.With(message.List(missing)))}
 }
 
-// countCopySteps increments steps whenever a standby has advanced with its copies of logical slots, until ctx ends.
-func countCopySteps(ctx context.Context, sender rpc.Sender, standby fsm.Node, steps *atomic.Int64) {
+// CountCopySteps increments steps whenever a standby has advanced with its copies of logical slots, until ctx ends.
+func CountCopySteps(ctx context.Context, sender rpc.Sender, standby fsm.Node, steps *atomic.Int64) {
 	var progress copyProgress
 	for poll.Sleep(ctx, copyWatchInterval) {
 		copies, _ := CopySlots.Send(ctx, sender, standby, fsm.Epoch{}) // The zero epoch requests no copy.

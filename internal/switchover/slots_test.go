@@ -42,7 +42,7 @@ func TestFetchAndFirstRestartAreProgress(t *testing.T) {
 			}, nil
 		})
 		var steps atomic.Int64
-		go countCopySteps(t.Context(), router, fsm.Node{ID: "b", Postgres: "b:5432"}, &steps)
+		go CountCopySteps(t.Context(), router, fsm.Node{ID: "b", Postgres: "b:5432"}, &steps)
 		time.Sleep(copyWatchInterval / 2)
 		for _, o := range []observation{
 			{"ordinary replay", fsm.StateStreaming, 0, 0, 1, false},

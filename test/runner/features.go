@@ -47,7 +47,8 @@ var features = map[string][]string{
 	"sites":      {"/site", ":Test.*Sites?([A-Z]|$)"},
 	"slots":      {"slot", "consumer", "subscription"},
 	"switchover": {
-		"switchover", "^citus/pause/", "e2e/(collation|guide_operations|maintenance|proxy_move|restart)_test",
+		"switchover", "^citus/pause/", "^internal/node/handover/",
+		"e2e/(collation|guide_operations|maintenance|proxy_move|restart)_test",
 	},
 	"takeover": {"takeover"},
 }

@@ -107,7 +107,7 @@ func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 	}
 	checkErr := errlist.Join(c.check(isFailover, st.State, g, err)...)
 	if err := errlist.Join(keyErr, checkErr, scheduleErr); err != nil {
-		put := ops.ImmediateOperation(g.ID, kind, "")
+		put := fsm.ImmediateOperation(g.ID, kind, "")
 		if to.Group == g.ID && c.Candidate != c.Leader { // Otherwise checkErr names the candidate.
 			put.Operation.To = to.ID
 		}

@@ -52,7 +52,7 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error)
 	to, nodeErr := cmdutil.FindOptionalServer(st.State, c.String("candidate"))
 	if err := errlist.Join(flagErr, groupErr, nodeErr); err != nil {
 		if groupErr == nil {
-			err = ops.WithRefusals(err, st.State, ops.ImmediateOperation(g.ID, fsm.Failover, to.ID))
+			err = ops.WithRefusals(err, st.State, fsm.ImmediateOperation(g.ID, fsm.Failover, to.ID))
 		}
 		return err
 	}

@@ -74,7 +74,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		if groupErr != nil {
 			return err
 		}
-		put := ops.ImmediateOperation(g.ID, fsm.Switchover, o.Candidate)
+		put := fsm.ImmediateOperation(g.ID, fsm.Switchover, o.Candidate)
 		if timeErr == nil { // Without a valid time, the switchover is checked as if it were due now.
 			put.Operation.Due = at
 		}

@@ -1,4 +1,6 @@
-package switchover
+// Package handover prepares the stop of a node. A primary requests a switchover, as an operator would, and a standby
+// leaves the synchronous standbys.
+package handover
 
 import (
 	"cmp"
@@ -13,6 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/local/env"
 	"matriarch/internal/ops"
+	"matriarch/internal/switchover"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
@@ -76,7 +79,7 @@ func (h *Handover) DrainClients(ctx context.Context) {
 	if !isPrimary {
 		h.RefuseReaders()
 	}
-	limit := getDrainLimit(e.State())
+	limit := switchover.GetDrainLimit(e.State())
 	e.Log.Info("waiting for the transactions of the node's clients", "limit", fsm.FormatDuration(limit))
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -91,7 +94,7 @@ func (h *Handover) DrainClients(ctx context.Context) {
 			h.DrainProxy(ctx)
 		}
 		if !isPrimary {
-			AwaitReadersLeft(ctx, e, e.Self.NodeID)
+			switchover.AwaitReadersLeft(ctx, e, e.Self.NodeID)
 		}
 		_ = poll.Until(ctx, poll.Interval, func() (bool, error) { // A server that does not answer has no clients.
 			isInUse, err := h.PG.Server.HasActiveClients(ctx)
@@ -118,11 +121,12 @@ func (h *Handover) trySwitchover(ctx context.Context) bool {
 	err := h.whileAdvancing(ctx, func(ctx context.Context) error {
 		// A stop cannot be refused, so a migration gets as long as possible. An error leaves no holder to wait for.
 		if holders, _ := h.PG.Server.AwaitLockHolders(ctx, e.Config.Stop.HandoverTimeout/2); len(holders) > 0 {
-			e.Log.Warn("ending sessions that work under an advisory lock", "sessions", describeLockHolders(holders))
+			e.Log.Warn("ending sessions that work under an advisory lock",
+				"sessions", switchover.DescribeLockHolders(holders))
 		}
 		for _, n := range e.State().Members(e.Group()) { // The Raft leader may choose any of these standbys.
 			if n.Report.State == fsm.StateStreaming {
-				go countCopySteps(ctx, e.Router, n, &h.slotCopySteps)
+				go switchover.CountCopySteps(ctx, e.Router, n, &h.slotCopySteps)
 			}
 		}
 		return h.retryWhileAborted(ctx, h.switchOver)
