@@ -237,12 +237,3 @@ func (n *node) extendStopTimeout(readProgress func() handover.Progress) {
 type signalError struct{ os.Signal }
 
 func (s signalError) Error() string { return fmt.Sprintf("signal %s", s.Signal) }
-
-// stopDuplicate stops PostgreSQL and the sentinel on a host that is a copy of a running node. The copy could otherwise
-// acknowledge commits under the name of the original node. No lease is released, because a lease in this node's name
-// belongs to the original.
-func (n *node) stopDuplicate(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopStallLimit)
-	defer cancel()
-	return errors.Join(n.sentinel.Stop(ctx, false), n.sentinel.Shutdown(ctx))
-}
