@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"matriarch/internal/util/limit"
 )
 
@@ -15,21 +17,14 @@ const maxAddresses = 4096
 // rateLimiter keeps a token bucket for each IPv4 address and each IPv6 /64 network. A bucket is dropped only after it
 // has refilled completely. While maxAddresses buckets are in use, all further addresses share one overflow bucket.
 type rateLimiter struct {
-	perSecond, burst float64
-
 	mu       sync.Mutex
-	buckets  map[netip.Addr]*tokenBucket
-	overflow tokenBucket
+	buckets  map[netip.Addr]*rate.Limiter
+	overflow *rate.Limiter // also the pattern for new buckets
 }
 
-// tokenBucket counts the tokens that a client had consumed at a given time. The zero value is a full bucket.
-type tokenBucket struct {
-	used float64
-	at   time.Time
-}
-
-func newLimiter(perSecond, burst float64) *rateLimiter {
-	return &rateLimiter{perSecond: perSecond, burst: burst, buckets: map[netip.Addr]*tokenBucket{}}
+func newLimiter(perSecond float64, burst int) *rateLimiter {
+	overflow := rate.NewLimiter(rate.Limit(perSecond), burst)
+	return &rateLimiter{buckets: map[netip.Addr]*rate.Limiter{}, overflow: overflow}
 }
 
 // takeToken consumes one token from the address's bucket, and reports whether a token was available.
@@ -44,36 +39,28 @@ func (l *rateLimiter) attempt(addr netip.Addr, now time.Time, try func() bool) (
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b := l.bucketOf(limit.ClientNetwork(addr), now)
-	l.refill(b, now)
-	if b.used+1 > l.burst {
+	if b.TokensAt(now) < 1 {
 		return false, false
 	}
 	if try() {
 		return true, true
 	}
-	b.used++
+	b.AllowN(now, 1)
 	return true, false
 }
 
-func (l *rateLimiter) bucketOf(network netip.Addr, now time.Time) *tokenBucket {
+func (l *rateLimiter) bucketOf(network netip.Addr, now time.Time) *rate.Limiter {
 	if b := l.buckets[network]; b != nil {
 		return b
 	}
 	if len(l.buckets) >= maxAddresses {
-		maps.DeleteFunc(l.buckets, func(_ netip.Addr, b *tokenBucket) bool {
-			l.refill(b, now)
-			return b.used == 0
+		maps.DeleteFunc(l.buckets, func(_ netip.Addr, b *rate.Limiter) bool {
+			return b.TokensAt(now) >= float64(b.Burst())
 		})
 	}
 	if len(l.buckets) >= maxAddresses {
-		return &l.overflow
+		return l.overflow
 	}
-	l.buckets[network] = &tokenBucket{}
+	l.buckets[network] = rate.NewLimiter(l.overflow.Limit(), l.overflow.Burst())
 	return l.buckets[network]
-}
-
-func (l *rateLimiter) refill(b *tokenBucket, now time.Time) {
-	if now.After(b.at) {
-		b.used, b.at = max(0, b.used-now.Sub(b.at).Seconds()*l.perSecond), now
-	}
 }

@@ -51,10 +51,10 @@ type Server struct {
 
 // New returns a server that does not accept connections until Serve is called.
 func New(cfg Config) *Server {
-	rate := float64(cfg.Access.Rate)
 	s := &Server{
 		cfg: cfg, now: time.Now,
-		requests: newLimiter(rate, rate*2), failedLogins: newLimiter(failedLoginsPerMinute/60.0, failedLoginsPerMinute),
+		requests:     newLimiter(float64(cfg.Access.Rate), 2*cfg.Access.Rate),
+		failedLogins: newLimiter(failedLoginsPerMinute/60.0, failedLoginsPerMinute),
 	}
 	s.http = &http.Server{
 		Handler: s.Handler(), DisableGeneralOptionsHandler: true, MaxHeaderBytes: maxHeader, ConnContext: storeConn,
