@@ -85,7 +85,7 @@ func (s *State) findOutage(g Group, r Report) (Event, bool) {
 	switch {
 	case r.Conditions.Has(CommitsHang):
 		return Event{Fault: r.Conditions.Find(CommitsHang).truncateArgs(maxMessage), Duration: MaxCommitWait}, true
-	case r.Conditions.Has(StandbysAbsent):
+	case r.Conditions.Has(StandbysAbsent) && r.Open: // An earlier report describes the change of primary.
 		return Event{Fault: StandbysAbsent.With()}, true
 	case r.Clients.Epoch != g.Epoch || failure.IsZero():
 		return Event{}, false

@@ -9,7 +9,9 @@ import (
 )
 
 func primaryReports(failure ProbeFailure, conditions ...Condition) Tick {
-	r := Report{State: StateRunning, Conditions: conditions, Clients: ClientProbe{Epoch: ep(1), Failure: failure}}
+	r := Report{
+		State: StateRunning, Open: true, Conditions: conditions, Clients: ClientProbe{Epoch: ep(1), Failure: failure},
+	}
 	return Tick{Reports: map[NodeID]Report{"a": r}}
 }
 
@@ -63,6 +65,12 @@ func TestOutageOfRunningPrimaryIsRecorded(t *testing.T) {
 		s, _ = applyAll(t, openPrimaryWithProtocol(t, outageProtocol-1), tc.ticks...)
 		require.Empty(t, listOutageEvents(s), "%s: an older node would have a different history", name)
 	}
+}
+
+func TestReportFromBeforeOpeningIsNoOutage(t *testing.T) {
+	waiting := Report{State: StatePromoting, Conditions: Conditions{StandbysAbsent.With()}}
+	s, _ := applyAll(t, openPrimaryWithProtocol(t, outageProtocol), Tick{Reports: map[NodeID]Report{"a": waiting}})
+	require.Empty(t, listOutageEvents(s))
 }
 
 func TestOnlyTheSwitchoversPauseExplainsAnOutage(t *testing.T) {
