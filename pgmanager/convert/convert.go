@@ -18,6 +18,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"matriarch/fsm"
 	"matriarch/internal/util/durable"
 	"matriarch/pgmanager/datadir"
@@ -139,6 +141,7 @@ func (c *Converter) Convert(
 	if err := c.retireOldDirectory(systemID); err != nil {
 		return err
 	}
+	var syncing errgroup.Group // The new directory is synced while its delta is compressed.
 	err = c.convertWithDelta(ctx, w, shutdown, func() error {
 		if err := w.convert(ctx, o); err != nil {
 			return c.keepReports(ctx, w, err)
@@ -147,10 +150,13 @@ func (c *Converter) Convert(
 			return err
 		}
 		// A standby needs pg_control to have a sufficient wal_level, which pg_upgrade has reset.
-		_, err := w.querySingleUser(ctx, w.next, host.MaintenanceDB, "", "SELECT ''")
-		return err
+		if _, err := w.querySingleUser(ctx, w.next, host.MaintenanceDB, "", "SELECT ''"); err != nil {
+			return err
+		}
+		syncing.Go(func() error { return w.next.SyncDataDir(ctx, w.newDir) })
+		return nil
 	})
-	if err != nil {
+	if err := errors.Join(err, syncing.Wait()); err != nil {
 		return err
 	}
 	if err := copyUserFiles(w.old, w.next); err != nil {

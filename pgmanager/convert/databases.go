@@ -1,6 +1,7 @@
 package convert
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,13 +18,16 @@ const citusCountsSQL = `SELECT 'nodes: ' || count(*) FROM pg_dist_node
 	UNION ALL SELECT 'shards: ' || count(*) FROM pg_dist_shard
 	UNION ALL SELECT 'placements: ' || count(*) FROM pg_dist_placement`
 
-// convert moves the data of the stopped old server, including Citus' metadata, into the new directory.
+// convert moves the data of the stopped old server, including Citus' metadata, into the new directory. It does not
+// sync that directory.
 func (w *workspace) convert(ctx context.Context, o fsm.UpgradeOptions) error {
-	saved, err := w.prepareOldDatabases(ctx, o)
-	if err != nil {
-		return err
+	names, err := w.querySingleUser(ctx, w.old, host.MaintenanceDB, "", installUserSQL+" UNION ALL ("+databasesSQL+")")
+	if err != nil || len(names) == 0 {
+		return cmp.Or(err, errors.New("could not list the databases"))
 	}
-	if err := w.setInstallUser(w.querySingleUser(ctx, w.old, host.MaintenanceDB, "", installUserSQL)); err != nil {
+	w.next.Superuser = names[0]
+	saved, err := w.prepareOldDatabases(ctx, o, names[1:])
+	if err != nil {
 		return err
 	}
 	if err := w.runPgUpgrade(ctx); err != nil {
@@ -34,11 +38,9 @@ func (w *workspace) convert(ctx context.Context, o fsm.UpgradeOptions) error {
 
 // prepareOldDatabases searches each database for obstacles, and calls citus_prepare_pg_upgrade where Citus is
 // installed. It then removes the replication slots. It returns the sizes of the Citus metadata by database.
-func (w *workspace) prepareOldDatabases(ctx context.Context, o fsm.UpgradeOptions) (map[string][]string, error) {
-	databases, err := w.querySingleUser(ctx, w.old, host.MaintenanceDB, "", databasesSQL)
-	if err != nil {
-		return nil, err
-	}
+func (w *workspace) prepareOldDatabases(
+	ctx context.Context, o fsm.UpgradeOptions, databases []string,
+) (map[string][]string, error) {
 	saved := map[string][]string{}
 	for _, database := range databases {
 		found, err := w.querySingleUser(ctx, w.old, database, "",

@@ -15,12 +15,13 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// runPgUpgrade runs pg_upgrade --link. The error names the objects that pg_upgrade has rejected.
+// runPgUpgrade runs pg_upgrade --link, and leaves it to the caller to sync the new directory. The error names the
+// objects that pg_upgrade has rejected.
 func (w *workspace) runPgUpgrade(ctx context.Context) error {
 	options := "-c config_file=" + w.configFile() + " -c logging_collector=off"
 	command := host.Command{
 		Args: []string{
-			"--link", "--username=" + w.next.Superuser, "--socketdir=" + w.dir,
+			"--link", "--no-sync", "--username=" + w.next.Superuser, "--socketdir=" + w.dir,
 			"--jobs=" + strconv.Itoa(runtime.NumCPU()),
 			"--old-bindir=" + w.old.Tools().Dir, "--old-datadir=" + w.old.DataDir, "--old-options=" + options,
 			"--new-bindir=" + w.next.Tools().Dir, "--new-datadir=" + w.newDir, "--new-options=" + options,

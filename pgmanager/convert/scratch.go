@@ -32,9 +32,11 @@ func (c *Converter) rehearse(ctx context.Context, o fsm.UpgradeOptions, facts sc
 		return err
 	}
 	defer w.close()
-	if err := w.setInstallUser(c.query(ctx, host.MaintenanceDB, installUserSQL)); err != nil {
+	installUser, err := c.query(ctx, host.MaintenanceDB, installUserSQL)
+	if err != nil {
 		return err
 	}
+	w.next.Superuser = strings.Join(installUser, "")
 	w.old.DataDir, w.old.Superuser = w.newDir+"-old", w.next.Superuser
 	defer func() { err = errors.Join(err, c.discard(ctx, w.old.DataDir), c.discard(ctx, w.newDir)) }()
 	for _, h := range []*host.Host{w.old, w.next} {
@@ -68,6 +70,12 @@ func (c *Converter) rehearse(ctx context.Context, o fsm.UpgradeOptions, facts sc
 	err = c.Host.Account.Do(func() error { return f.measureDelta(ctx, w.newDir, o.To, old) })
 	if err != nil {
 		return fmt.Errorf("could not read the new catalogs: %w", err)
+	}
+	// A sync of each file takes long. A syncfs does not, and would here flush the running server's pages too.
+	if syncsEachFile := w.next.SyncMethodArgs(w.newDir) != nil; syncsEachFile {
+		if err := w.next.SyncDataDir(ctx, w.newDir); err != nil {
+			return err
+		}
 	}
 	f.ConversionTime = time.Since(began)
 	return copyUserFiles(c.Host, w.next)

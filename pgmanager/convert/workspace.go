@@ -84,8 +84,11 @@ func (w *workspace) querySingleUser(
 ) (rows []string, err error) {
 	sql := fmt.Sprintf("%s\nCOPY (SELECT encode(convert_to(v::text, 'SQL_ASCII'), 'hex') FROM (%s) q(v)) TO %s\n",
 		statements, strings.ReplaceAll(query, "\n", " "), pgformat.QuoteLiteral(w.path("rows")))
-	_, err = settings.RunSingleUserWith(ctx, h, h.DataDir, w.configFile(), database, sql,
-		"-c", "shared_preload_libraries="+w.libraries)
+	args := []string{"-c", "shared_preload_libraries=" + w.libraries}
+	if h == w.next { // The new directory is synced once, at the end of the conversion.
+		args = append(args, "-c", "fsync=off")
+	}
+	_, err = settings.RunSingleUserWith(ctx, h, h.DataDir, w.configFile(), database, sql, args...)
 	if err != nil {
 		return nil, fmt.Errorf("database %s: %w", database, err)
 	}
@@ -98,14 +101,9 @@ func (w *workspace) querySingleUser(
 	return rows, err
 }
 
-// installUserSQL selects the role that initdb has created. On an adopted server, Matriarch logs in as another one.
+// installUserSQL selects the role that initdb has created. pg_upgrade works only as that role. On an adopted server,
+// Matriarch logs in as another one.
 const installUserSQL = `SELECT rolname FROM pg_roles WHERE oid = 10`
-
-// setInstallUser takes the result of installUserSQL. pg_upgrade works only as that role.
-func (w *workspace) setInstallUser(rows []string, err error) error {
-	w.next.Superuser = strings.Join(rows, "")
-	return err
-}
 
 // sessionEnvironment returns the variables of client programs that log in as the superuser. They override what the
 // owner of a database may have set for it, and refuse a socket on which another account listens.
