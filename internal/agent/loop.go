@@ -144,6 +144,8 @@ func (a *Agent) publish(v decide.View, p decide.Plan) {
 	case old != nil && old.Report.EqualIgnoringProgress(snap.Report):
 	case old != nil && snap.Report.Open && !old.Report.Open:
 		a.renewer.urgentReport.Notify()
+	case v.State.Cluster.Upgrade.Phase == fsm.UpgradeStopping: // The conversion awaits a standby's last WAL position.
+		a.renewer.urgentReport.Notify()
 	default:
 		a.reportChanged.Notify()
 	}

@@ -238,7 +238,9 @@ func (j *Job) VerifyStop(ctx context.Context, s *fsm.State) error {
 		return err
 	}
 	// The reports are used, because reading a standby's WAL would take longer the more the cluster has written.
-	err := poll.Within(ctx, standbyTimeout, func(context.Context) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, standbyTimeout)
+	defer cancel()
+	err := poll.Until(ctx, pausedInterval, func() (bool, error) {
 		return slices.ContainsFunc(j.Env.State().ElectableStandbys(g), func(n fsm.Node) bool {
 			flushed := n.Report.Flushed
 			return g.Shutdown.IsContainedIn(flushed.Timeline, flushed.Epoch, flushed.LSN)

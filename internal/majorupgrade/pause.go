@@ -17,8 +17,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// resumeInterval is short, because clients are waiting.
-const resumeInterval = 20 * time.Millisecond
+// pausedInterval is how often the cluster state is polled while clients are waiting.
+const pausedInterval = 20 * time.Millisecond
 
 // pauseUntilStopped makes the proxies hold their sessions. With Citus, it also blocks distributed transactions until
 // all primaries have stopped, so that none stays prepared. It runs on the Raft leader.
@@ -90,7 +90,7 @@ func (j *Job) startResuming(ctx context.Context, u fsm.MajorUpgrade) {
 // resumeClients lets the proxies' clients return to a Citus cluster once their queries can reach every group. One group
 // keeps them from the others for MaxPause at most.
 func (j *Job) resumeClients(ctx context.Context, u fsm.MajorUpgrade, term uint64) error {
-	err := poll.Until(ctx, resumeInterval, func() (bool, error) {
+	err := poll.Until(ctx, pausedInterval, func() (bool, error) {
 		return countReopenedGroups(j.Env.State()) > 0, nil
 	})
 	if err != nil {
@@ -98,7 +98,7 @@ func (j *Job) resumeClients(ctx context.Context, u fsm.MajorUpgrade, term uint64
 	}
 	waitCtx, cancel := context.WithTimeout(ctx, u.MaxPause)
 	defer cancel()
-	err = poll.Until(waitCtx, resumeInterval, func() (bool, error) {
+	err = poll.Until(waitCtx, pausedInterval, func() (bool, error) {
 		s := j.Env.State()
 		if countReopenedGroups(s) < len(u.Groups) {
 			return false, nil
