@@ -58,7 +58,7 @@ type (
 	// InstallUpgrade replaces the data directory with the result of a major upgrade.
 	InstallUpgrade struct{}
 	// Relink builds a standby's data directory of the new major version from its old files, while the primary has the
-	// lease of Epoch.
+	// lease of Epoch. In the epoch of timeline 1, which has no lease, its last step waits for the first promotion.
 	Relink struct{ Epoch fsm.Epoch }
 	// StartPG starts PostgreSQL, always as a standby.
 	StartPG struct{}

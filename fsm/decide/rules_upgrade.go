@@ -80,12 +80,12 @@ func (f Facts) replaceFormerData() (Action, fsm.Reason) {
 		return nil, becausef("replaying the old version's WAL, at %s of %s", f.PG.LSN, f.Group.Former.Shutdown.LSN)
 	case f.Running:
 		return StopPG{}, fsm.ReasonFormerData.With()
-	case !f.CanClone && (!f.CanFollow || !f.mayRelink()):
+	case !f.CanClone && (!f.CanFollow && !f.awaitsFirstPromotion() || !f.mayRelink()):
 		return nil, becausef("this node has no usable data (%s); waiting for a primary", fsm.ReasonFormerData.With())
 	case first != "" && first != f.Self:
 		return nil, becausef("the data is from before the major upgrade; %s is upgraded first", f.State.Name(first))
 	case f.mayRelink():
-		return Relink{f.Epoch}, becausef("%s: linking its files into a data directory of the new version",
+		return Relink{f.relinkEpoch()}, becausef("%s: linking its files into a data directory of the new version",
 			fsm.ReasonFormerData.With())
 	}
 	from := f.cloneSource()
@@ -95,8 +95,22 @@ func (f Facts) replaceFormerData() (Action, fsm.Reason) {
 // mayRelink reports whether this standby should try to reuse its files. Relinking consumes the old data, unlike a
 // clone.
 func (f Facts) mayRelink() bool {
-	return f.Group.Former.MayRelink && f.Local.HasUsableData() && f.FailedRelinkEpoch != f.Epoch &&
+	return f.Group.Former.MayRelink && f.Local.HasUsableData() && f.FailedRelinkEpoch != f.relinkEpoch() &&
 		!f.State.MustKeepFormerData(f.Group, f.Self)
+}
+
+// awaitsFirstPromotion reports whether the upgrade is final, and the converted directory is still on its timeline 1.
+func (f Facts) awaitsFirstPromotion() bool {
+	return !f.CanFollow && f.State.Cluster.Upgrade.AwaitsStatistics(f.Group.ID) && f.Group.LastPromotion().Timeline == 1
+}
+
+// relinkEpoch returns the epoch to which an attempt to relink belongs. An attempt before the first promotion has the
+// epoch of timeline 1, so its failure does not prevent another attempt under the primary.
+func (f Facts) relinkEpoch() fsm.Epoch {
+	if f.awaitsFirstPromotion() {
+		return f.Group.LastPromotion().Epoch
+	}
+	return f.Epoch
 }
 
 // ClonesToKeepFormerData reports whether a standby could be relinked, if another one had not given up its old data.

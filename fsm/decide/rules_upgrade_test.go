@@ -145,6 +145,20 @@ func TestPairWaitsForRelinkButNotForClone(t *testing.T) {
 	require.Nil(t, Node(v).Action)
 }
 
+func TestRelinkBeginsBeforeFirstPromotion(t *testing.T) {
+	v := standby(beforeFirstCommit, group(upgraded), notRunning)
+	promoted := v.State.Groups[0]
+	g, converted := promoted, fsm.Epoch{Inc: 1, N: 7}
+	g.Epoch, g.Lease, g.Grants = converted, fsm.Lease{}, []fsm.Grant{{Epoch: converted, Holder: "a", Timeline: 1}}
+	v.State.Groups[0] = g
+	require.Equal(t, Relink{converted}, Node(v).Action)
+
+	v.FailedRelinkEpoch = converted
+	require.Nil(t, Node(v).Action, "there is only one attempt without a primary")
+	v.State.Groups[0] = promoted
+	require.Equal(t, Relink{ep(1)}, Node(v).Action)
+}
+
 func TestStandbyReplaysOldWALBeforeItStops(t *testing.T) {
 	for name, tc := range map[string]struct {
 		pg   Postgres

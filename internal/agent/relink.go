@@ -19,6 +19,9 @@ const (
 	relinkRetryTime = 5 * time.Minute
 	// upgradeStallTime is how long a running standby may stand still after a major upgrade before it reports that.
 	upgradeStallTime = 15 * time.Second
+	// firstPromotionTimeout is how long a standby that has built its new directory waits for the converted node's
+	// promotion. It then discards that directory, and builds it again once there is a primary.
+	firstPromotionTimeout = 10 * time.Second
 )
 
 // relinkFailure says why a standby could not reuse its files after a major upgrade.
@@ -31,12 +34,21 @@ type relinkFailure struct {
 // clone.
 func (a *Agent) relink(ctx context.Context, v decide.View, x decide.Relink) error {
 	r, group := a.rebuilder, a.control.group(v.State)
-	isDue := func(s *fsm.State, g fsm.Group) bool { return g.Epoch == x.Epoch && !s.MustKeepFormerData(g, a.self) }
+	isEarly := x.Epoch != group.Lease.Epoch // The converted node is not promoted yet.
+	isDue := func(s *fsm.State, g fsm.Group) bool {
+		isCurrent := g.Epoch == x.Epoch || isEarly && g.LastPromotion().Epoch == x.Epoch
+		return isCurrent && !s.MustKeepFormerData(g, a.self)
+	}
 	if err := a.control.confirmDecision(ctx, group.ID, isDue); err != nil {
 		return err
 	}
 	var claimErr error
 	err := a.cfg.Converter.Relink(ctx, v.State, func() error {
+		if isEarly {
+			if err := r.awaitFirstPromotion(ctx, group); err != nil {
+				return err
+			}
+		}
 		claimErr = r.claimFormerData(ctx, group)
 		return claimErr
 	})
@@ -44,9 +56,25 @@ func (a *Agent) relink(ctx context.Context, v decide.View, x decide.Relink) erro
 		errors.Is(err, ErrDeltaUnavailable) && r.deltaTimer.Observe(time.Now(), x.Epoch) < relinkRetryTime {
 		return err
 	}
-	a.log.Warn("could not reuse this standby's files after the major upgrade; it needs a clone", "error", err)
+	if isEarly {
+		a.log.Info("could not reuse this standby's files yet; it waits for a primary", "error", err)
+	} else {
+		a.log.Warn("could not reuse this standby's files after the major upgrade; it needs a clone", "error", err)
+	}
 	r.failedRelink.Store(&relinkFailure{x.Epoch, err.Error()})
 	return nil
+}
+
+// awaitFirstPromotion waits until a primary runs on the data of the given upgraded group. Until then, every standby
+// keeps its old data, because the converted directory may fail to start.
+func (r *rebuilder) awaitFirstPromotion(ctx context.Context, upgraded fsm.Group) error {
+	ctx, cancel := context.WithTimeout(ctx, firstPromotionTimeout)
+	defer cancel()
+	err := poll.Until(ctx, openPollInterval, func() (bool, error) {
+		g := r.control.group(r.control.State())
+		return g.SystemID == upgraded.SystemID && g.HasHolder() && !g.Lease.Revoked && g.IsPromotedIn(g.Epoch), nil
+	})
+	return wrapError("the converted node was not promoted", err)
 }
 
 // claimFormerData obtains the right to give up the data from before a major upgrade. It returns errRetry if another

@@ -61,6 +61,35 @@ func TestOnlyLastingRelinkFailureCostsClone(t *testing.T) {
 	}
 }
 
+func TestEarlyRelinkKeepsOldDataUntilPromotion(t *testing.T) {
+	for delay, wantRelinks := range map[time.Duration]int{firstPromotionTimeout / 2: 1, time.Minute: 2} {
+		var promoted fsm.Group
+		withAgent(t, "b", func(b *fixture) {
+			asStandbyWithFormerData(b)
+			b.state.Cluster.Upgrade = fsm.MajorUpgrade{
+				Phase: fsm.UpgradeAnalyzing, Groups: map[fsm.GroupID]fsm.Conversion{0: {Node: "a"}},
+			}
+			b.updateGroup(func(g *fsm.Group) {
+				promoted = *g
+				promoted.Epoch.N++
+				promoted.Lease.Epoch = promoted.Epoch
+				converted := fsm.Grant{Epoch: g.Epoch, Holder: "a", Timeline: 1}
+				promoted.Grants = []fsm.Grant{converted, {Epoch: promoted.Epoch, Holder: "a", Timeline: 3, Parent: 1}}
+				g.Lease, g.Grants = fsm.Lease{}, []fsm.Grant{converted}
+			})
+		}, func(b *fixture) {
+			time.Sleep(delay)
+			require.Equal(b.t, 1, b.count("relink"))
+			require.Zero(b.t, b.count("submit-upgrade_claim")+b.count("commit-relink"))
+			b.update(func() { b.updateGroup(func(g *fsm.Group) { *g = promoted }) })
+			time.Sleep(time.Minute)
+			require.Equal(b.t, wantRelinks, b.count("relink"))
+			require.Equal(b.t, 1, b.count("commit-relink"))
+			require.Zero(b.t, b.count("clone"))
+		})
+	}
+}
+
 func TestCloneGivesWayToRelinkOnceFirstStandbyStreams(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandbyWithFormerData(b)
