@@ -274,6 +274,9 @@ func newTestCluster(ctx context.Context, o options, name string, f system) (*tes
 		if slices.Contains(o.peers, manualName) {
 			st.holdingProxies = m.listProxies()
 		}
+		if err := o.runSQL(ctx, m, createProxyRoleSQL); err != nil {
+			return nil, err
+		}
 	}
 	dsn, err := f.dsn(f.hosts(coordinator))
 	if err != nil {

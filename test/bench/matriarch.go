@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -29,7 +30,6 @@ func newMatriarch(o options) *matriarch {
 	dir := filepath.Join(o.dir, "matriarch")
 	cfg := demo.Config{Dir: dir, Exe: o.exe, PGBin: o.pgBin, ExtraStandbys: o.members - 2, Out: io.Discard}
 	cfg.IsPlain = o.load || o.proxy || o.oldPGBin != ""
-	cfg.ProxyMode = "pass" // The clients of the scenarios log in with a certificate.
 	return &matriarch{exe: o.exe, dir: dir, pgBin: o.pgBin, Demo: demo.New(cfg)}
 }
 
@@ -81,8 +81,18 @@ func (m *matriarch) dsn(hosts []string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	how.Set("sslmode", "verify-ca") // a server's certificate does not contain the address of a proxy
 	return clientDSN(hosts, "", how), nil
+}
+
+// createProxyRoleSQL creates the role of buildProxyDSN.
+const createProxyRoleSQL = "CREATE ROLE proxied LOGIN PASSWORD 'proxied' IN ROLE postgres"
+
+// buildProxyDSN returns the connection string of a client that uses the proxies. They accept neither a certificate nor
+// the superuser's password, so the client logs in as another role. It then acts as the superuser, like all others.
+func buildProxyDSN(proxies []string) string {
+	return clientDSN(proxies, "", url.Values{
+		"user": {"proxied"}, "password": {"proxied"}, "role": {"postgres"}, "sslmode": {"require"},
+	})
 }
 
 func (m *matriarch) list(ctx context.Context) (view.Cluster, error) {

@@ -262,17 +262,16 @@ func (st *testCluster) placeVoter(ctx context.Context, group int) error {
 func (st *testCluster) clients(sc scenario, first int64) ([]*client, error) {
 	var out []*client
 	for i, k := range sc.listKinds() {
-		hosts := st.hosts(k.entry)
+		dsn, err := st.dsn(st.hosts(k.entry))
+		if err != nil {
+			return nil, err
+		}
 		switch {
 		case k.entry != coordinator:
 		case len(st.coord) > 0:
-			hosts = st.coord
+			dsn = buildProxyDSN(st.coord)
 		case len(st.holdingProxies) > 0 && sc.group == coordinator && sc.kill == "":
-			hosts = st.holdingProxies
-		}
-		dsn, err := st.dsn(hosts)
-		if err != nil {
-			return nil, err
+			dsn = buildProxyDSN(st.holdingProxies)
 		}
 		out = append(out, &client{
 			kind: k, DSN: dsn, Timeout: opTimeout,

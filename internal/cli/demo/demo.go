@@ -1,7 +1,6 @@
 package demo
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -39,7 +38,6 @@ type Config struct {
 	Out           io.Writer
 	ExtraStandbys int                           // additional standbys in worker group 1, which has one by default
 	IsPlain       bool                          // The cluster has only the three nodes of group 0, and no Citus.
-	ProxyMode     string                        // the nodes' proxy.mode; empty means move
 	PrintCluster  func(io.Writer, view.Cluster) // prints the cluster's nodes as a table
 }
 
@@ -105,7 +103,7 @@ func (d *Demo) setupFlags(n Node) []string {
 		"--config", n.configFile(), "--output", "json", "--name", n.Name, "--group", fmt.Sprint(n.Group),
 		"--listen", n.peerAddr(), "--api", n.apiAddr(), "--pg-listen", n.postgresAddr(),
 		"--proxy-primary", n.addr(proxyCoordinator), "--proxy-standby", n.addr(proxyStandby),
-		"--proxy-mode", cmp.Or(d.cfg.ProxyMode, "move"),
+		"--proxy-mode", "move",
 		"--state-dir", n.stateDir(), "--data-dir", n.dataDir(), "--zone", "zone" + n.Name[len(n.Name)-1:],
 	}
 	if d.cfg.IsPlain {
