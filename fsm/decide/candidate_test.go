@@ -23,16 +23,27 @@ func withoutSyncStandbys(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} }
 
 func TestCandidateClosesWhileThePrimaryStops(t *testing.T) {
 	want := standby().Conf
+	want.SkipsZeroFill = true
+	unprepared := want
 	want.Phase, want.AwaitsPromotion = Closed, true
 	require.Equal(t, Configure{want}, Node(standby(group(demotingForB))).Action)
+	pausing := group(func(g *fsm.Group) { g.Op.Phase = fsm.Pause })
+	require.Nil(t, Node(standby(group(demotingForB), pausing)).Action, "the operation can be rolled back")
 	for name, edit := range map[string]func(*View){
-		"the operation can be rolled back": group(func(g *fsm.Group) { g.Op.Phase = fsm.Pause }),
-		"another candidate":                group(func(g *fsm.Group) { g.Op.To = "c" }),
-		"no synchronous standby":           group(withoutSyncStandbys),
-		"a cascading standby":              cascadingFromB,
+		"another candidate":      group(func(g *fsm.Group) { g.Op.To = "c" }),
+		"no synchronous standby": group(withoutSyncStandbys),
+		"a cascading standby":    cascadingFromB,
 	} {
-		require.Nil(t, Node(standby(group(demotingForB), edit)).Action, name)
+		require.Equal(t, Configure{unprepared}, Node(standby(group(demotingForB), edit)).Action, name)
 	}
+}
+
+func TestStandbySkipsTheZeroFillUntilTheNewSetIsConfirmed(t *testing.T) {
+	skipping := standby().Conf
+	skipping.SkipsZeroFill = true
+	unconfirmed := group(func(g *fsm.Group) { g.Shutdown = &fsm.CleanShutdown{Epoch: ep(0)} })
+	require.Equal(t, Configure{skipping}, Node(standby(unconfirmed)).Action)
+	require.Equal(t, Configure{standby().Conf}, Node(standby(func(v *View) { v.Conf = skipping })).Action)
 }
 
 // electedAsPrepared makes node b the lease holder after a clean shutdown. Its walreceiver is trying to reconnect.

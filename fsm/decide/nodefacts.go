@@ -297,6 +297,7 @@ func (f Facts) wantStandbyConf() Conf {
 		c.FetchHistory = f.skipsTimeline()
 	default:
 		c.Via = f.activeRelay()
+		c.SkipsZeroFill = f.Group.Op.IsDemoting(f.Epoch) || !f.Group.IsSyncEstablished()
 	}
 	if (f.PG.Streaming || c.NoStream) && f.Conf.Upstream == c.Upstream && f.Conf.Epoch == c.Epoch {
 		c.Phase = Open

@@ -239,6 +239,9 @@ type Conf struct {
 	// AwaitsPromotion marks the closed configuration with which the candidate of a switchover follows its stopping
 	// primary. The server can be promoted with it: commits wait until the primary's configuration replaces it.
 	AwaitsPromotion bool
+	// SkipsZeroFill makes a standby create WAL segments without filling them with zeros, because clients may be waiting
+	// for a shutdown checkpoint or a first commit in such a segment.
+	SkipsZeroFill bool
 }
 
 // Equal reports whether two configurations are the same. A nil list equals an empty list.
@@ -262,5 +265,6 @@ func (c Conf) Detached() Conf {
 	c.FetchHistory = false
 	c.InheritedSync = nil
 	c.AwaitsPromotion = false
+	c.SkipsZeroFill = false
 	return c
 }

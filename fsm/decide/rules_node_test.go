@@ -982,7 +982,7 @@ var nodeExamples = []nodeExample{
 	{
 		"follow",
 		"R330", primary(func(v *View) { v.Sentinel.Primary, v.PG.LSN = false, 180 }, group(promotedB), detached),
-		Configure{Conf{Phase: Closed, Epoch: ep(2), Upstream: "b"}},
+		Configure{Conf{Phase: Closed, Epoch: ep(2), Upstream: "b", SkipsZeroFill: true}},
 	},
 	{
 		"opens once it streams",

@@ -58,11 +58,12 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 			if err := cf.pg.WAL.ReserveTimelines(decide.ReservedTimelines(t.Group)); err != nil {
 				return s, err
 			}
-			parameters := maps.Clone(pgformat.UndelayedReplay)
-			maps.Copy(parameters, s.Parameters)
-			s.Parameters = parameters
+			s.Parameters = mergeParameters(pgformat.UndelayedReplay, s.Parameters)
 		}
 		return s, nil
+	}
+	if c.SkipsZeroFill {
+		s.Parameters = mergeParameters(map[string]string{"wal_init_zero": "off"}, s.Parameters)
 	}
 	err := cf.pg.Unlogged.DiscardContents() // The upstream's WAL makes the preserved unlogged tables stale.
 	s.NoStream = c.NoStream
@@ -70,6 +71,13 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 		s.Upstream, err = cf.prepareUpstream(t, c, s.SlotSync)
 	}
 	return s, err
+}
+
+// mergeParameters returns a new map, in which overrides take precedence. Only overrides may be nil.
+func mergeParameters(base, overrides map[string]string) map[string]string {
+	merged := maps.Clone(base)
+	maps.Copy(merged, overrides)
+	return merged
 }
 
 // staysStandby reports whether c is the configuration of a standby that neither the agent nor an operator is about to
