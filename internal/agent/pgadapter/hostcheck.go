@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -46,6 +47,9 @@ type HostKeeper struct {
 	observed atomic.Pointer[hostObservation] // nil while the server does not answer
 	faults   atomic.Pointer[fsm.Conditions]  // the result of the last check
 
+	isCandidate poll.Signal                    // wakes Run when a switchover has chosen this node
+	earlyCheck  atomic.Pointer[candidateCheck] // the last check that has succeeded for such a switchover
+
 	mu           sync.Mutex // It guards the next fields, and the changes of faults.
 	postmaster   int        // the server of the last check
 	failingSince time.Time  // when the first check of that server failed; zero once a check has succeeded
@@ -67,6 +71,13 @@ type hostObservation struct {
 	openIn     fsm.Epoch // the epoch of a primary that admits clients, and otherwise zero
 }
 
+// candidateCheck identifies a check of the host that the candidate of a switchover makes before its election.
+type candidateCheck struct {
+	operation  string
+	postmaster int
+	needs      []fsm.HostNeed
+}
+
 // notify passes on an observation of the server. It never blocks.
 func (k *HostKeeper) notify(g fsm.Group, c decide.Conf, o pgmanager.Observation) {
 	seen := &hostObservation{postmaster: o.PID, position: max(o.InsertLSN, o.ReplayLSN)}
@@ -76,6 +87,44 @@ func (k *HostKeeper) notify(g fsm.Group, c decide.Conf, o pgmanager.Observation)
 		seen.openIn = g.Epoch
 	}
 	k.observed.Store(seen)
+	if o.Reachable && k.isChosenIn(g) {
+		k.isCandidate.Notify()
+	}
+}
+
+// isChosenIn reports whether this node is about to be elected in a switchover. The phase Check does not count,
+// because it can last for hours.
+func (k *HostKeeper) isChosenIn(g fsm.Group) bool {
+	op := g.Op
+	return op.BlocksClients() && op.Kind == fsm.Switchover && op.To == k.self && op.Phase != fsm.Check &&
+		g.Lease.Holder != k.self
+}
+
+// planCandidateCheck returns the check that a switchover needs from this node, and whether it has been made. The result
+// is nil unless this node is the candidate.
+func (k *HostKeeper) planCandidateCheck(g fsm.Group) (_ *candidateCheck, isDone bool) {
+	if !k.isChosenIn(g) {
+		return nil, false
+	}
+	postmaster, _ := k.checker.Sessions.Host.Postmaster.Running()
+	wanted := &candidateCheck{g.Op.ID, postmaster, g.Host.Needs}
+	return wanted, reflect.DeepEqual(wanted, k.earlyCheck.Load())
+}
+
+// checkAsCandidate checks the host before the election of a switchover, for which clients wait. After a failure, the
+// election repeats the check.
+func (k *HostKeeper) checkAsCandidate(ctx context.Context, now time.Time) {
+	s := k.state()
+	g := s.Groups[s.Nodes[k.self].Group]
+	wanted, isDone := k.planCandidateCheck(g)
+	if wanted == nil || isDone || !g.HasHolder() { // Without a holder, the election is making its own check.
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, electionCheckTimeout)
+	defer cancel()
+	if _, err := k.check(ctx, wanted.needs, now); err == nil {
+		k.earlyCheck.Store(wanted)
+	}
 }
 
 // Faults returns the needs that this host did not meet at its last check.
@@ -88,14 +137,20 @@ func (k *HostKeeper) Faults() fsm.Conditions {
 
 // Run checks the host whenever the server or the needs may have changed, until ctx ends.
 func (k *HostKeeper) Run(ctx context.Context) error {
-	for poll.Tick(ctx, hostPollInterval) {
-		if seen := k.observed.Load(); seen != nil {
-			pollCtx, cancel := context.WithTimeout(ctx, hostPollTimeout)
-			k.jobs.Record(fsm.JobHostCheck, k.update(pollCtx, *seen, time.Now()))
-			cancel()
+	for {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-k.isCandidate:
+			k.checkAsCandidate(ctx, time.Now())
+		case <-time.After(poll.UntilMultiple(hostPollInterval)):
+			if seen := k.observed.Load(); seen != nil {
+				pollCtx, cancel := context.WithTimeout(ctx, hostPollTimeout)
+				k.jobs.Record(fsm.JobHostCheck, k.update(pollCtx, *seen, time.Now()))
+				cancel()
+			}
 		}
 	}
-	return ctx.Err()
 }
 
 // update does the work that is due. On a server that writes no WAL, that is only one check every maxHostCheckAge.
@@ -249,9 +304,14 @@ func (k *HostKeeper) check(
 // earlier one of the same server counts. Without one, the host may have been upgraded, so the result is an error, and
 // the election asks again. The election may need this member's answer, so after firstCheckLimit it answers with what
 // is known without the server. If a collation remains unchecked, the election prefers other members, and asks again.
+// The candidate of a switchover repeats no check that checkAsCandidate has made.
 func (k *HostKeeper) checkForElection(ctx context.Context, now time.Time) (fsm.Condition, error) {
 	s := k.state()
 	n := s.Nodes[k.self]
+	if _, isDone := k.planCandidateCheck(s.Groups[n.Group]); isDone {
+		n.Report.Conditions = k.Faults()
+		return decide.WorstHostFault(s, n), nil
+	}
 	needs := s.Groups[n.Group].Host.Needs
 	checkCtx, cancel := context.WithTimeout(ctx, electionCheckTimeout)
 	defer cancel()

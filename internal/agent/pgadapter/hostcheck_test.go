@@ -2,6 +2,8 @@ package pgadapter
 
 import (
 	"context"
+	"os"
+	"path/filepath"
 	"slices"
 	"syscall"
 	"testing"
@@ -256,4 +258,26 @@ func TestFailedReadKeepsOrdersAndForeignServers(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, k.update(p.Ctx(), seen, time.Now().Add(time.Hour)))
 	require.NotContains(t, s.Groups[0].Host.Needs, recorded[1])
+}
+
+func TestCandidateOfASwitchoverChecksItsHostInAdvance(t *testing.T) {
+	p := pgtest.Primary(t)
+	file := filepath.Join(p.Host.DataDir, "library.so")
+	require.NoError(t, os.WriteFile(file, nil, 0o644))
+	needs := []fsm.HostNeed{{Kind: fsm.NeedLibrary, Name: file}}
+	op := &fsm.Operation{ID: "first", Kind: fsm.Switchover, Phase: fsm.Pause, To: self}
+	s := fsm.NewState()
+	s.Groups[0] = fsm.Group{Lease: fsm.Lease{Holder: other}, Op: op, Host: fsm.HostNeeds{Needs: needs}}
+	k := New(Config{Self: self, Instance: p.Instance, State: func() *fsm.State { return s }}).Host
+	k.checkAsCandidate(p.Ctx(), time.Now())
+	require.NoError(t, os.Remove(file))
+
+	fault, err := k.checkForElection(p.Ctx(), time.Now())
+	require.NoError(t, err)
+	require.Zero(t, fault, "the election makes no check while clients wait")
+
+	op.ID = "second"
+	fault, err = k.checkForElection(p.Ctx(), time.Now())
+	require.NoError(t, err)
+	require.True(t, fault.Is(fsm.HostNeedMissing), "the check counts only for its own switchover")
 }

@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/agent/forecast"
 	"matriarch/internal/local/jobwatch"
 	"matriarch/internal/util/dnscache"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/hostcheck"
@@ -85,7 +86,7 @@ func New(cfg Config) Adapters {
 		submit: cfg.Submit, positions: make(chan fsm.LSN, 1),
 	}
 	hostKeeper := &HostKeeper{
-		self: cfg.Self, jobs: cfg.Jobs, state: cfg.State, submit: cfg.Submit,
+		self: cfg.Self, jobs: cfg.Jobs, state: cfg.State, submit: cfg.Submit, isCandidate: poll.NewSignal(),
 		reader: &hostcheck.Reader{Sessions: s.pg.Sessions}, checker: &hostcheck.Checker{Sessions: s.pg.Sessions},
 	}
 	indexes := &IndexRebuilder{
