@@ -23,12 +23,15 @@ type messageTracker struct {
 	interval time.Duration // the longest time between two messages to a voter; 0 disables pacing
 	// leadsIn reports whether this node is the Raft leader in the given term.
 	leadsIn func(term uint64) bool
+	// skipPause makes the library pass each peer's next heartbeat to the transport without its random pause.
+	skipPause func()
 
 	requested poll.Broadcast // see requestHeartbeats
 
 	mu          sync.Mutex
 	accepted    map[raft.ServerID]acceptedMessage
 	requestedAt time.Time
+	roundAt     time.Time // when the last round of periodic heartbeats began
 }
 
 // acceptedMessage describes the newest message that a peer has accepted.
@@ -89,10 +92,32 @@ func (p *messageTracker) awaitTurn(ctx context.Context, id raft.ServerID, term u
 			return nil
 		case <-requested:
 		case <-time.After(delay):
+			if p.beginRound() {
+				p.skipPause() // Each pause would end at another time, and wake the process.
+			}
 		}
 		if !p.leadsIn(term) {
 			return errLeadershipEnded
 		}
+	}
+}
+
+// beginRound reports whether the caller's heartbeat is the first of those that are due together.
+func (p *messageTracker) beginRound() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if time.Since(p.roundAt) < p.interval/2 {
+		return false
+	}
+	p.roundAt = time.Now()
+	return true
+}
+
+// skipHeartbeatPause implements messageTracker.skipPause. The requests wait for Raft's main goroutine, and too many of
+// them would block the heartbeats. None is therefore made while that goroutine may be waiting.
+func (n *Node) skipHeartbeatPause() {
+	if rf := n.raft.Load(); rf != nil && !n.store.writes.isWriting() && !n.isLogStalled() {
+		rf.VerifyLeader() // This only wakes the library's senders. Its result would prove nothing.
 	}
 }
 

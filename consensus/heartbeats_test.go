@@ -38,7 +38,9 @@ func TestIdleVotersGetFewMessages(t *testing.T) {
 
 func TestFormerLeaderDropsDelayedHeartbeat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := messageTracker{interval: time.Second, leadsIn: func(term uint64) bool { return term == 2 }}
+		p := messageTracker{
+			interval: time.Second, leadsIn: func(term uint64) bool { return term == 2 }, skipPause: func() {},
+		}
 		for term, want := range map[uint64]error{1: errLeadershipEnded, 2: nil} {
 			p.recordAccepted("voter", term, time.Now())
 			require.ErrorIs(t, p.awaitTurn(t.Context(), "voter", term), want, "term %d", term)

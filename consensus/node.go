@@ -261,7 +261,9 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 		}),
 		isStalled: n.isLogStalled, contacts: newContacts(),
 		ctx: peers.ctx, idleInterval: idleBeats * t.Heartbeat,
-		messages: messageTracker{interval: heartbeatInterval(t.Lease), leadsIn: n.leadsIn},
+		messages: messageTracker{
+			interval: heartbeatInterval(t.Lease), leadsIn: n.leadsIn, skipPause: n.skipHeartbeatPause,
+		},
 	}
 	n.net.admitted = make(chan raft.RPC)
 	go n.logCheck.filterMessages(peers.ctx, n.net.NetworkTransport.Consumer(), n.net.admitted)
