@@ -37,8 +37,13 @@ type DataIdentity struct {
 
 // IdentifyData reads and verifies the two files that identify the database cluster in the data directory. It returns an
 // error if a shortage of resources prevents that, which says nothing about the files.
-func (h *Host) IdentifyData() (DataIdentity, error) {
-	return identifyData(h.DataPath("PG_VERSION"), h.DataPath("global", "pg_control"), h.ReadSmallFile)
+func (h *Host) IdentifyData() (data DataIdentity, err error) {
+	version, control := h.DataPath("PG_VERSION"), h.DataPath("global", "pg_control")
+	data = h.cachedIdentity.get(h.Account, func() (DataIdentity, bool) {
+		data, err = identifyData(version, control, h.ReadSmallFile)
+		return data, data.SystemID != "" && data.Damage == nil
+	}, version, control)
+	return data, err
 }
 
 func identifyData(versionPath, controlPath string, read func(string) ([]byte, error)) (DataIdentity, error) {

@@ -26,6 +26,7 @@ type Host struct {
 	runningPrograms atomic.Int32           // the programs that RunProgram has started and that have not ended
 	outputLogRate   limit.LogRate          // limits how often RunProgram logs the same output
 	cachedControl   atomic.Pointer[controlCache]
+	cachedIdentity  fileCache[DataIdentity]
 	tlsChanges      poll.Broadcast // see NextTLSChange
 }
 

@@ -28,6 +28,8 @@ var ErrRunning = errors.New("PostgreSQL is running")
 type Postmaster struct {
 	host    *Host
 	lastPID atomic.Int64 // the process that last ran on the data directory, or 0
+
+	cachedPidFile fileCache[pgformat.PidFile]
 }
 
 // NewPostmaster returns a Postmaster for h. Only code that builds a Host without calling New needs it.
@@ -45,7 +47,11 @@ func (pm *Postmaster) Running() (pid int, ok bool) {
 // is removed or overwritten, PostgreSQL takes up to a minute to notice and shut down. During that time Read still
 // reports a running server, but returns only the PID, which it remembers from an earlier call.
 func (pm *Postmaster) Read() (p pgformat.PidFile, ok bool) {
-	p, err := pm.ReadPidFile(pm.host.DataDir)
+	var err error
+	p = pm.cachedPidFile.get(pm.host.Account, func() (pgformat.PidFile, bool) {
+		p, err = pm.ReadPidFile(pm.host.DataDir)
+		return p, err == nil && (p.Status == "ready" || p.Status == "standby")
+	}, pm.host.DataPath("postmaster.pid"))
 	if err == nil && pm.servesDataDir(p.PID, pm.host.DataDir) {
 		pm.lastPID.Store(int64(p.PID))
 		return p, true
