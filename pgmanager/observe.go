@@ -44,6 +44,7 @@ type Observation struct {
 	Reachable  bool   // the server answered the query
 	Reason     string // why the server did not answer
 	Refused    bool   // the server refuses every login of Matriarch
+	IsRepeated bool   // the server is at rest, so ObserveChanges has returned its previous result
 
 	InRecovery   bool
 	Timeline     fsm.Timeline // the timeline of Position

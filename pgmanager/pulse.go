@@ -48,6 +48,7 @@ func (m *Monitor) queryIfChanged(ctx context.Context) (Observation, error) {
 		o := last.observation
 		o.Senders, o.Slots = slices.Clone(o.Senders), slices.Clone(o.Slots)
 		o.Findings = m.auditor.LastFindings(o.InRecovery)
+		o.IsRepeated = true
 		return o, nil
 	}
 	o, err := m.query(ctx)

@@ -33,6 +33,7 @@ type Observer struct {
 	forecast *forecast.Sampler
 	walEnd   atomic.Pointer[cachedWALEnd]
 	identity atomic.Pointer[host.DataIdentity] // from the last successful read of the data directory
+	setAside atomic.Pointer[[]string]          // the last result of listSetAsidePaths
 
 	subscriptions *SubscriptionKeeper
 	indexes       *IndexRebuilder
@@ -106,7 +107,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	ob.pg.Access.SetDatabases(t.Databases)
 	o := ob.pg.Monitor.ObserveChanges(ctx)
 	ob.conf.runningVersion.Store(int64(o.Version))
-	setAside := ob.pg.Data.ListSetAsidePaths()
+	setAside := ob.listSetAsidePaths(o)
 	out := agent.Observation{
 		PG: decide.Postgres{
 			Reachable: o.Reachable, UnreachableReason: o.Reason, RefusesLogins: o.Refused, InRecovery: o.InRecovery,
@@ -160,6 +161,16 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.slotViewForReport(t, o), pgformat.SlotPrefix)...)
 	out.Conditions.Add(checkSubscriptions(t, o), checkRestoredPrepared(t.Group, o), failing)
 	return out
+}
+
+// listSetAsidePaths reads the directories only with a full observation. Nothing is set aside while the server rests.
+func (ob *Observer) listSetAsidePaths(o pgmanager.Observation) []string {
+	if last := ob.setAside.Load(); last != nil && o.IsRepeated {
+		return *last
+	}
+	paths := ob.pg.Data.ListSetAsidePaths()
+	ob.setAside.Store(&paths)
+	return paths
 }
 
 func isTryingToStream(n fsm.Node) bool {
