@@ -110,6 +110,7 @@ type Node struct {
 
 	diskCheckDue poll.Signal
 	confirmedAt  atomic.Pointer[time.Time] // see Status.ConfirmedAt
+	lastEntry    atomic.Pointer[entryID]   // see findLastEntry
 
 	cancel       context.CancelFunc // ends Run
 	failure      atomic.Pointer[error]

@@ -54,7 +54,7 @@ func (n *Node) Status() Status {
 	s.Leader = n.leader()
 	s.Term = rf.CurrentTerm()
 	s.Commit = rf.CommitIndex()
-	s.LastTerm, s.LastIndex = readLastEntry(rf)
+	s.LastTerm, s.LastIndex = n.findLastEntry(rf)
 	s.LeaderAddr = n.book.addr(s.Leader)
 	if s.Leader == n.cfg.ID {
 		s.LeaderAddr = n.cfg.Advertise
@@ -72,6 +72,20 @@ func (n *Node) Status() Status {
 		s.LastContact = time.Since(at)
 	}
 	return s
+}
+
+// findLastEntry is like readLastEntry, which makes the library format all its statistics. It remembers a committed
+// entry, because no leader replaces that.
+func (n *Node) findLastEntry(rf *raft.Raft) (term, index uint64) {
+	if last := n.lastEntry.Load(); last != nil && last.index == rf.LastIndex() {
+		return last.term, last.index
+	}
+	committed := rf.CommitIndex()
+	term, index = readLastEntry(rf)
+	if index <= committed {
+		n.lastEntry.Store(&entryID{term, index})
+	}
+	return term, index
 }
 
 // readLastEntry returns the term and the index at which the log ends, or the snapshot if that is newer.
