@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
+	"slices"
 	"strconv"
 	"time"
 
@@ -25,13 +26,14 @@ func RaisePriority(ctx context.Context, log *slog.Logger) {
 	if err := raiseSessionPriority(); err != nil {
 		log.Debug("could not raise the priority of the agent's session", "error", err)
 	}
-	if err := raiseThreadPriority(); err != nil {
+	raised, err := raiseThreadPriority(nil)
+	if err != nil {
 		log.Info("the agent runs at normal priority, so an overloaded host can cause a failover", "error", err)
 		return
 	}
 	go func() {
 		for poll.Tick(ctx, time.Second) {
-			_ = raiseThreadPriority() // The first call has shown that it is permitted.
+			raised, _ = raiseThreadPriority(raised) // The first call has shown that it is permitted.
 		}
 	}()
 }
@@ -49,17 +51,22 @@ func raiseSessionPriority() error {
 	return err
 }
 
-func raiseThreadPriority() error {
+// raiseThreadPriority raises the priority of each thread that is not in its previous result. It returns all threads.
+func raiseThreadPriority(previous []int) (threads []int, err error) {
 	tasks, err := os.ReadDir("/proc/self/task")
 	if err != nil {
-		return fmt.Errorf("could not list threads: %w", err)
+		return nil, fmt.Errorf("could not list threads: %w", err)
 	}
 	attr := unix.SchedAttr{Policy: unix.SCHED_NORMAL, Nice: niceValue, Flags: unix.SCHED_FLAG_RESET_ON_FORK}
 	for _, t := range tasks {
 		id, _ := strconv.Atoi(t.Name())
+		threads = append(threads, id)
+		if slices.Contains(previous, id) {
+			continue
+		}
 		if err := unix.SchedSetAttr(id, &attr, 0); err != nil && !errors.Is(err, unix.ESRCH) {
-			return fmt.Errorf("could not set the nice value of thread %d: %w", id, err)
+			return nil, fmt.Errorf("could not set the nice value of thread %d: %w", id, err)
 		}
 	}
-	return nil
+	return threads, nil
 }

@@ -15,7 +15,7 @@ import (
 func TestChildrenDoNotInheritThePriority(t *testing.T) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	err := raiseThreadPriority()
+	_, err := raiseThreadPriority(nil)
 	if errors.Is(err, fs.ErrPermission) {
 		t.Skipf("needs the right to raise the priority: %v", err)
 	}
