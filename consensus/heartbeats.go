@@ -16,6 +16,13 @@ import (
 // one retransmission by TCP (200 ms) on a link with a round trip of 100 ms.
 func heartbeatInterval(leaderLease time.Duration) time.Duration { return leaderLease * 2 / 5 }
 
+const (
+	// roundOffset places a round of heartbeats just after the keepalives that renew the leases. See scheduleOf.
+	roundOffset = observationTime + maxRoundWait
+	// maxRoundWait is how long a renewal waits for the next round of heartbeats, instead of causing another one.
+	maxRoundWait = 3 * tickWindow
+)
+
 // messageTracker records which messages of the leader its peers have accepted, and delays its heartbeats to voters. The
 // library sends one every 50 to 100 ms, even right after another message. These heartbeats would be the largest cost of
 // an idle cluster.
@@ -59,8 +66,11 @@ func (p *messageTracker) getLastAccepted(id raft.ServerID) acceptedMessage {
 	return p.accepted[id]
 }
 
-// requestHeartbeats ends the delay of each voter's next heartbeat.
+// requestHeartbeats ends the delay of each voter's next heartbeat, unless that is about to end anyway.
 func (p *messageTracker) requestHeartbeats() {
+	if p.untilRoundAfter(time.Now()) <= maxRoundWait {
+		return
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.requestedAt = time.Now()
@@ -75,7 +85,12 @@ func (p *messageTracker) untilTurn(id raft.ServerID) time.Duration {
 	if sentAt.IsZero() || sentAt.Before(p.requestedAt) {
 		return 0
 	}
-	return untilRoundedDown(sentAt.Add(p.interval), p.interval)
+	return p.untilRoundAfter(sentAt)
+}
+
+// untilRoundAfter returns the time until the first round of heartbeats after the given time.
+func (p *messageTracker) untilRoundAfter(at time.Time) time.Duration {
+	return untilRoundedDown(at.Add(p.interval-roundOffset), p.interval) + roundOffset
 }
 
 // awaitTurn waits until a voter needs a heartbeat, or until ctx ends. It returns errLeadershipEnded if the leadership

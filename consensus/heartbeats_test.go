@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -45,6 +46,36 @@ func TestFormerLeaderDropsDelayedHeartbeat(t *testing.T) {
 			p.recordAccepted("voter", term, time.Now())
 			require.ErrorIs(t, p.awaitTurn(t.Context(), "voter", term), want, "term %d", term)
 		}
+	})
+}
+
+func TestRoundOfHeartbeatsServesRenewals(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // The clock starts at a full second.
+		skips := 0
+		p := messageTracker{
+			interval: 200 * time.Millisecond, leadsIn: func(uint64) bool { return true }, skipPause: func() { skips++ },
+		}
+		began := time.Now()
+		p.recordAccepted("a", 1, began)
+		p.recordAccepted("b", 1, began)
+		time.Sleep(observationTime + tickWindow)
+		p.requestHeartbeats()
+		var senders sync.WaitGroup
+		for _, id := range []raft.ServerID{"a", "b"} {
+			senders.Go(func() {
+				if err := p.awaitTurn(t.Context(), id, 1); err != nil || time.Since(began) != roundOffset {
+					t.Errorf("%s has its turn after %s: %v", id, time.Since(began), err)
+				}
+				p.recordAccepted(id, 1, time.Now())
+			})
+		}
+		senders.Wait()
+		require.Equal(t, 1, skips)
+		require.Equal(t, p.interval, p.untilTurn("a"))
+
+		time.Sleep(time.Millisecond)
+		p.requestHeartbeats()
+		require.Zero(t, p.untilTurn("a"))
 	})
 }
 
