@@ -82,7 +82,7 @@ func (r *Roles) SetPasswords(ctx context.Context, superuserPassword, replication
 }
 
 func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, keepOthers bool) error {
-	return r.sessions.WithQuietConn(ctx, "create or update Matriarch's database roles", func(c *pgx.Conn) error {
+	return r.sessions.WithPeriodicConn(ctx, "create or update Matriarch's database roles", func(c *pgx.Conn) error {
 		var errs []error
 		for _, want := range r.host.ListRoles(pw) {
 			// Before PostgreSQL 16, any role with CREATEROLE could take over the probe's role, and evade the audit.

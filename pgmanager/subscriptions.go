@@ -41,7 +41,7 @@ type asyncSubscription struct {
 // The change does not wait for a standby, so it also stops the workers of a primary that is already cut off.
 func (s *Server) MakeSubscriptionsSynchronous(ctx context.Context) (changed []string, err error) {
 	var found []asyncSubscription
-	err = s.sessions.WithQuietConn(ctx, "list the subscriptions", func(c *pgx.Conn) error {
+	err = s.sessions.WithPeriodicConn(ctx, "list the subscriptions", func(c *pgx.Conn) error {
 		return pgx.BeginFunc(ctx, c, func(tx pgx.Tx) (err error) {
 			// DROP SUBSCRIPTION can lock the catalog for as long as it waits for a publisher or a standby.
 			if _, err := tx.Exec(ctx, "LOCK pg_subscription IN ACCESS SHARE MODE NOWAIT"); err != nil {

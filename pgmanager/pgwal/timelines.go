@@ -170,7 +170,7 @@ func (d *Dir) FindAbandonedTimeline(own, primary fsm.Timeline) fsm.Timeline {
 // unsafe, because PostgreSQL would recycle the same file under both names.
 func (d *Dir) RecreateShortTimelineSegments(ctx context.Context) error {
 	var size uint64
-	err := d.Sessions.WithQuietConn(ctx, "read wal_segment_size", func(c *pgx.Conn) error {
+	err := d.Sessions.WithPeriodicConn(ctx, "read wal_segment_size", func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, "SELECT pg_size_bytes(current_setting('wal_segment_size'))").Scan(&size)
 	})
 	if err != nil {

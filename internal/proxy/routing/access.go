@@ -93,7 +93,7 @@ func (r *policyReader) readCatalogs(ctx context.Context, groups []string) error 
 		return err
 	}
 	defer release()
-	return r.pg.Sessions.WithQuietConn(ctx, "read the server's access policy", func(c *pgx.Conn) error {
+	return r.pg.Sessions.WithPeriodicConn(ctx, "read the server's access policy", func(c *pgx.Conn) error {
 		var settings map[string]string
 		if err := c.QueryRow(ctx, tlsSettingsSQL, tls13Parameters).Scan(&settings); err != nil {
 			return err
