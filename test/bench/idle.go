@@ -19,8 +19,9 @@ import (
 )
 
 const (
-	// idleSettleTime lets a new cluster choose its voters and move the Raft leader away from the primaries.
-	idleSettleTime = 45 * time.Second
+	// idleSettleTime outlasts the work that follows the setup: the Raft leader moves, autovacuum analyzes the new
+	// tables and catalogs, and the managers react to that WAL. The sample still ends before the first checkpoint.
+	idleSettleTime = 150 * time.Second
 	// idleSampleTime includes the periodic jobs of a node. The kernel reports CPU time in units of 10 ms.
 	idleSampleTime = time.Minute
 )
