@@ -323,7 +323,7 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 }
 
 // prepareSessions does the work of a move that need not wait for the pause, until ctx ends. The most useful work comes
-// first: the sessions in use log in to the candidate, the states of the idle ones are read, and then these are restored
+// first: the sessions in use log in to the candidate, the states of the idle ones are read, and then all are restored
 // on the candidate. Without a candidate there are no logins. The spare backends that are left at the end of the
 // operation are closed. The result is HoldResult.Unfinished.
 func (l *listener) prepareSessions(ctx context.Context, primary Target, r HoldRequest) int {
@@ -356,6 +356,9 @@ func (l *listener) prepareSessions(ctx context.Context, primary Target, r HoldRe
 	operation, endOperation := context.WithTimeout(context.WithoutCancel(ctx), maxSpareAge)
 	h := session.NewHold(ctx, primary.Operation, l.holds.customParameters)
 	h.ReadsAhead = true
+	estimating := session.NewHold(ctx, primary.Operation, l.holds.customParameters)
+	estimating.ReadsAhead = true
+	estimating.Estimates = true
 	closing := session.NewHold(ctx, primary.Operation, l.holds.customParameters)
 	closing.ReadsAhead = true
 	closing.ClosesUntil = operation
@@ -364,6 +367,9 @@ func (l *listener) prepareSessions(ctx context.Context, primary Target, r HoldRe
 	startEach(inUse, func(c *movableConn) bool { return c.session.OpenSpare(ctx, c, r.CandidateAddr) })
 	read := func(c *movableConn) bool { return hasReturned(c) || c.session.ReadAhead(h) }
 	startEach(idle, read)
+	startEach(inUse, func(c *movableConn) bool {
+		return c.session.Estimate(estimating) && c.session.RestoreOnSpare(ctx, c, r.CandidateAddr)
+	})
 	startEach(idle, func(c *movableConn) bool { // The first read may still be running.
 		return read(c) && c.session.RestoreOnSpare(ctx, c, r.CandidateAddr) &&
 			(!closesIdle || hasReturned(c) || c.session.CloseBackend(closing))

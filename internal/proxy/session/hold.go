@@ -48,6 +48,9 @@ type Hold struct {
 	Context context.Context
 	// ReadsAhead makes a session continue as soon as its state is saved for the operation. See Session.ReadAhead.
 	ReadsAhead bool
+	// Estimates, if set with ReadsAhead, is for sessions in use. They share one list of custom parameters, which may be
+	// outdated, so the pause reads them again. See Session.Estimate.
+	Estimates bool
 	// ClosesUntil, if set with ReadsAhead, makes a session also close its backend. It ends with the operation.
 	ClosesUntil context.Context
 	// OnlyPauses parks sessions whose server stays, so their state is not read.
@@ -56,6 +59,7 @@ type Hold struct {
 	// replayed all that its last one had.
 	Detaches, KeepsPosition bool
 
+	began                               time.Time
 	names                               nameCache
 	probeSlots, idleSlots, waitingSlots chan struct{}
 }
@@ -63,7 +67,7 @@ type Hold struct {
 // NewHold returns a hold that lasts until ctx ends. The listed custom parameters move even if no SQL names them.
 func NewHold(ctx context.Context, operation string, customParameters []string) *Hold {
 	return &Hold{
-		Operation: operation, Context: ctx, names: nameCache{configured: customParameters},
+		Operation: operation, Context: ctx, began: time.Now(), names: nameCache{configured: customParameters},
 		probeSlots: make(chan struct{}, probeSlots),
 		idleSlots:  make(chan struct{}, idleSlots), waitingSlots: make(chan struct{}, waitingSlots),
 	}
@@ -225,7 +229,11 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	if s.observed.Parameters.IsIncomplete {
 		return saved, Obstacle("it " + unknownName)
 	}
-	names, guesses, err := h.names.get(h.Context, b, nameKey{s.database, s.user}, s.lastReadyAt, parkedAt)
+	idleSince := s.lastReadyAt
+	if h.Estimates {
+		idleSince = h.began
+	}
+	names, guesses, err := h.names.get(h.Context, b, nameKey{s.database, s.user}, idleSince, parkedAt)
 	if err != nil {
 		return saved, err
 	}

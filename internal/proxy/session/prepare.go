@@ -14,6 +14,7 @@ import (
 type preparation struct {
 	state            *state // the last one that was read, which may be outdated
 	readAfter        int    // progress.answered at the last read
+	isEstimated      bool   // Estimate has succeeded or failed.
 	refusedBy        string // the address at which the login of a spare backend has failed
 	hasRestoreFailed bool
 }
@@ -24,6 +25,26 @@ func (s *Session) ReadAhead(h *Hold) (isDone bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.prepared.readAfter == s.progress.answered || s.holdIfIdle(h)
+}
+
+// maxEstimateWait is the age up to which Estimate waits for the end of a transaction.
+const maxEstimateWait = 20 * time.Millisecond
+
+// Estimate reads the state of a session in use once, between two transactions. Most sessions still have that state in
+// the pause, so it is worth restoring on the spare backend.
+func (s *Session) Estimate(h *Hold) (isDone bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.prepared.isEstimated || s.prepared.state != nil {
+		return true
+	}
+	deadline := s.busySince.Add(maxEstimateWait)
+	defer time.AfterFunc(time.Until(deadline), func() { s.update(func() {}) }).Stop()
+	for !s.progress.isIdle() && time.Now().Before(deadline) && h.Context.Err() == nil {
+		s.changed.Wait()
+	}
+	s.prepared.isEstimated = s.holdIfIdle(h)
+	return s.prepared.isEstimated
 }
 
 // holdIfIdle parks an idle session with a hold that reads ahead, and waits until the session or the hold continues. The
@@ -51,8 +72,13 @@ func (s *Session) recordRead(h *Hold, saved state, err error) {
 	defer s.mu.Unlock()
 	if err == nil {
 		saved.operation = h.Operation
-		s.saved.Store(&saved)
 		s.prepared.state = &saved
+	}
+	if h.Estimates {
+		return
+	}
+	if err == nil {
+		s.saved.Store(&saved)
 	}
 	if h.ReadsAhead && !errors.Is(err, LockObstacle) && !errors.Is(err, SlowProbeObstacle) {
 		s.prepared.readAfter = s.progress.answered
