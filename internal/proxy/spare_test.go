@@ -4,11 +4,15 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"os"
+	"path/filepath"
 	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
 	"github.com/stretchr/testify/require"
 
 	"matriarch/test/harness/pgserver"
@@ -180,4 +184,60 @@ func TestPauseDoesNotProbeSessionsThatStayedIdle(t *testing.T) {
 	l.switchOver()
 	l.expect("the idle session's value", l.query(idle, "SHOW my.value"), "1")
 	l.expect("the value that was set after the state was read", l.query(woken, "SHOW my.value"), "2")
+}
+
+// countInLog counts the occurrences of a text in a server's log.
+func (l *moveLab) countInLog(s *pgserver.Server, text string) int {
+	log, err := os.ReadFile(filepath.Join(s.Dir, "log"))
+	l.must(err)
+	return strings.Count(string(log), text)
+}
+
+func TestPauseOnlyComparesTheStateOfASessionInUse(t *testing.T) {
+	l, standby := startLabWithStandby(t, "ALTER ROLE app SET log_statement = 'all'")
+	conn := l.connect("")
+	for i := range 3 {
+		_, err := conn.Prepare(t.Context(), fmt.Sprint("s", i), "SELECT current_setting('my.value')", nil)
+		l.must(err)
+	}
+	l.query(conn, "SET my.value = 1")
+	l.openSpares(standby)
+	l.expect("a query after the first read", l.query(conn, "SELECT 1"), "1")
+	isPreparedEarlySQL := l.buildPreparedEarlySQL()
+	count := func() map[string]int {
+		return map[string]int{
+			"reads of the state":   l.countInLog(l.server, "pg_listening_channels"),
+			"waits for locks":      l.countInLog(l.server, "'lock_timeout'"),
+			"queries on the spare": l.countInLog(standby, "set_config"),
+		}
+	}
+	want := count()
+	want["reads of the state"]++
+	want["waits for locks"]++ // Only the definitions are read with a timeout, and no statement is described.
+	l.park()
+	require.Equal(t, want, count())
+	l.switchOverTo(standby)
+	l.expect("the statement", describeResult(conn.ExecPrepared(t.Context(), "s2", nil, nil, nil).Read()), "1")
+	l.expect("whether it was prepared before the pause", l.query(conn, isPreparedEarlySQL), "t")
+	require.Equal(t, want["queries on the spare"], l.countInLog(standby, "set_config"))
+}
+
+func TestPauseFindsWhatHasChangedInASessionInUse(t *testing.T) {
+	l, standby := startLabWithStandby(t, "CREATE FUNCTION f() RETURNS text RETURN set_config('my.value', '2', false)")
+	retyped, changed, listening := l.connect(""), l.connect("", "SET my.value = 1"), l.connect("")
+	const sql = "SELECT pg_typeof($1)::text"
+	_, err := retyped.Prepare(t.Context(), "s", sql, []uint32{pgtype.Int4OID})
+	l.must(err)
+	l.openSpares(standby)
+	l.must(retyped.Deallocate(t.Context(), "s"))
+	_, err = retyped.Prepare(t.Context(), "s", sql, []uint32{pgtype.Int8OID})
+	l.must(err)
+	l.query(changed, "SELECT f()")
+	l.query(listening, "LISTEN events")
+	l.park()
+	l.switchOverTo(standby)
+	l.expect("the type of the replaced statement",
+		describeResult(retyped.ExecPrepared(t.Context(), "s", [][]byte{nil}, nil, nil).Read()), "bigint")
+	l.expect("the parameter that a function has set", l.query(changed, "SHOW my.value"), "2")
+	l.expect("the session with a new obstacle", l.query(listening, "SELECT 1"), notMoved+"it uses LISTEN")
 }

@@ -49,6 +49,13 @@ type response struct {
 	err            *pgconn.PgError
 }
 
+func (r response) listFirstColumn() (values []string) {
+	for _, row := range r.rows {
+		values = append(values, row[0])
+	}
+	return values
+}
+
 func newQuery(sql string, args ...string) request {
 	bind := &pgproto3.Bind{PreparedStatement: ownStatement}
 	for _, arg := range args {
@@ -98,12 +105,19 @@ func (b backend) run(requests ...request) ([]response, error) {
 	return responses[:len(requests)], nil
 }
 
+// newEcho returns a request with a unique answer, and the function that recognizes that answer.
+func newEcho() (_ request, isAnswer func(response) bool) {
+	nonce := rand.Text()
+	return append(newQuery(notDeferrableSQL), newQuery("SELECT $1", nonce)...),
+		func(r response) bool { return len(r.rows) == 1 && r.rows[0][0] == nonce }
+}
+
 // checkNoPendingResponse returns an error unless the backend's next answer is to the proxy, and not to the client.
 func (b backend) checkNoPendingResponse() error {
 	for attemptsLeft := 2; ; attemptsLeft-- {
-		nonce := rand.Text()
-		responses, err := b.run(append(newQuery(notDeferrableSQL), newQuery("SELECT $1", nonce)...))
-		if err != nil || len(responses[0].rows) == 1 && responses[0].rows[0][0] == nonce {
+		echo, isAnswer := newEcho()
+		responses, err := b.run(echo)
+		if err != nil || isAnswer(responses[0]) {
 			return err
 		}
 		if responses[0].err == nil || attemptsLeft == 0 { // An error can result from pg_cancel_backend.

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -223,9 +221,6 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	case <-h.Context.Done():
 		return saved, SlowProbeObstacle
 	}
-	if err := b.checkNoPendingResponse(); err != nil {
-		return saved, err
-	}
 	if s.observed.Parameters.IsIncomplete {
 		return saved, Obstacle("it " + unknownName)
 	}
@@ -237,12 +232,9 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	if err != nil {
 		return saved, err
 	}
-	confirmed, err := confirmGuesses(b, slices.AppendSeq(guesses, maps.Keys(s.observed.Parameters.Guesses)))
-	if err != nil {
-		return saved, err
-	}
-	saved, err = readState(b, &s.observed, append(names, confirmed...))
+	saved, err = readState(b, &s.observed, names, guesses)
 	if err == nil {
+		saved.reuseDescriptions(s.getPreparedState(h))
 		err = saved.describeStatements(b, s.progress.isUnnamedUnknown || s.observed.IsUnnamedTooLong)
 	}
 	if err == nil && h.Operation == "" {

@@ -70,6 +70,9 @@ type definedNames struct {
 }
 
 func readDefinedNames(b backend) (found definedNames, err error) {
+	if err := b.checkNoPendingResponse(); err != nil {
+		return found, err
+	}
 	b.onRow = func(row []string) {
 		switch kind, name, text := row[0], row[1], []byte(row[2]); kind {
 		case "setting":
@@ -153,10 +156,7 @@ func confirmGuesses(b backend, guesses []string) (names []string, _ error) {
 	case err != nil:
 		return nil, err
 	case responses[0].err == nil:
-		for _, row := range responses[0].rows {
-			names = append(names, row[0])
-		}
-		return names, nil
+		return responses[0].listFirstColumn(), nil
 	case responses[0].err.Code != stateInsufficientPrivilege:
 		return nil, newObstacle("reading its state", responses[0].err)
 	case len(guesses) == 1:

@@ -16,6 +16,8 @@ type observedState struct {
 	NamePositions                map[string][]int // by statement, the bind parameters that are names for set_config
 	Unnamed                      []byte           // the SQL of the unnamed statement
 	HasUnnamed, IsUnnamedTooLong bool
+
+	namedParses int // counts the Parse messages for named statements
 }
 
 // needsBody reports whether record must see a message of this type.
@@ -44,6 +46,8 @@ func (r *observedState) record(m wire.Message, readMore func() []byte) (replaces
 			r.Unnamed = append(r.Unnamed[:0], sql...)
 			r.HasUnnamed = true
 			r.IsUnnamedTooLong = readMore != nil
+		} else {
+			r.namedParses++
 		}
 		r.setNamePositions(string(first), r.Parameters.Scan(rest, readMore))
 	case 'B':

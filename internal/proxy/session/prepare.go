@@ -66,6 +66,16 @@ func (s *Session) holdIfIdle(h *Hold) (isDone bool) {
 	return h.Context.Err() == nil
 }
 
+// getPreparedState returns the last state that was read for the operation of h, or nil.
+func (s *Session) getPreparedState(h *Hold) *state {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if last := s.prepared.state; last != nil && last.operation == h.Operation {
+		return last
+	}
+	return nil
+}
+
 // recordRead keeps the result of a probe for the operation of h.
 func (s *Session) recordRead(h *Hold, saved state, err error) {
 	s.mu.Lock()

@@ -2,6 +2,7 @@ package session
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -67,6 +68,7 @@ func checkNoGrantedPlaceholder(b backend, names string) error {
 // state is everything that moves with a session. Its exported fields are part of exportedState.
 type state struct {
 	operation   string // the ID of the switchover or restart for which the state was read
+	namedParses int    // that of observedState when the state was read
 	HiddenNames string // the argument of settingsSQL
 	Settings    []setting
 	Statements  []statement
@@ -80,15 +82,43 @@ type statement struct {
 	Described response
 }
 
-// readState reads the state of an idle session, which may have the listed custom parameters without naming them.
-func readState(b backend, r *observedState, otherNames []string) (s state, _ error) {
-	names := slices.AppendSeq(append(otherNames, "session_authorization", "role"), maps.Keys(r.Parameters.Names))
+func joinNames(lists ...[]string) string {
+	names := slices.Concat(lists...)
 	slices.Sort(names)
-	s.HiddenNames = strings.Join(slices.Compact(names), " ")
-	rows, err := b.query(newQuery(stateSQL, s.HiddenNames))
+	return strings.Join(slices.Compact(names), " ")
+}
+
+// queryState returns the rows of stateSQL, and the guesses that are parameters. That takes one round trip. If anything
+// in it fails, the steps are repeated one by one.
+func queryState(b backend, names, guesses []string) (rows [][]string, confirmed []string, _ error) {
+	echo, isAnswer := newEcho()
+	answers, err := b.run(echo, newQuery(existingNamesSQL, joinNames(guesses)),
+		newQuery(stateSQL, joinNames(names, guesses)))
+	if err == nil && isAnswer(answers[0]) && answers[1].err == nil && answers[2].err == nil {
+		return answers[2].rows, answers[1].listFirstColumn(), nil
+	}
+	if err != nil && !errors.Is(err, errStateTooLarge) {
+		return nil, nil, err
+	}
+	if err := b.checkNoPendingResponse(); err != nil {
+		return nil, nil, err
+	}
+	confirmed, err = confirmGuesses(b, guesses)
+	if err == nil {
+		rows, err = b.query(newQuery(stateSQL, joinNames(names, confirmed)))
+	}
+	return rows, confirmed, err
+}
+
+// readState reads the state of an idle session, which may have the listed custom parameters without naming them.
+func readState(b backend, r *observedState, otherNames, otherGuesses []string) (s state, _ error) {
+	names := slices.AppendSeq(append(otherNames, "session_authorization", "role"), maps.Keys(r.Parameters.Names))
+	rows, confirmed, err := queryState(b, names, slices.AppendSeq(otherGuesses, maps.Keys(r.Parameters.Guesses)))
 	if err != nil {
 		return s, err
 	}
+	s.HiddenNames = joinNames(names, confirmed)
+	s.namedParses = r.namedParses
 	for _, row := range rows {
 		switch kind, name, text := row[0], row[1], row[2]; {
 		case kind == "obstacle":
@@ -153,11 +183,26 @@ func (st *statement) checkValid(r response) error {
 	return newObstacle("checking a prepared statement", r.err)
 }
 
-// describeStatements records the types of each statement, and omits an unnamed statement that no longer works.
+// reuseDescriptions takes the types of the named statements from an earlier state, which may be nil, if the session
+// still has the same statements and parameters. Only a Parse message can replace a statement, and its types are fixed.
+func (s *state) reuseDescriptions(earlier *state) {
+	isSame := func(a, b statement) bool { return a.Name == b.Name && a.SQL == b.SQL }
+	if earlier != nil && earlier.namedParses == s.namedParses && slices.Equal(earlier.Settings, s.Settings) &&
+		slices.EqualFunc(earlier.listNamed(), s.listNamed(), isSame) {
+		copy(s.Statements, earlier.listNamed())
+	}
+}
+
+// describeStatements records the types of the statements that have none yet, which come last. It omits an unnamed
+// statement that no longer works.
 func (s *state) describeStatements(b backend, isUnnamedUnknown bool) error {
+	first := slices.IndexFunc(s.Statements, func(st statement) bool { return st.Described.Columns == nil })
+	if first < 0 {
+		return nil
+	}
 	size := 0
 	describe := func(st statement) request { return request{&pgproto3.Describe{ObjectType: 'S', Name: st.Name}} }
-	err := runForStatements(b, s.Statements, describe, func(st *statement, r response) error {
+	err := runForStatements(b, s.Statements[first:], describe, func(st *statement, r response) error {
 		st.Described = r
 		size += len(r.Columns) + 4*len(r.ParameterTypes)
 		switch {
