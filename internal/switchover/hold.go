@@ -104,8 +104,8 @@ func listMovingProxies(s *fsm.State, g fsm.Group) []fsm.Node {
 	})
 }
 
-// prepareSessions makes all proxies read their idle sessions, and in a switchover log all sessions in to the candidate,
-// so that clients need not wait for that.
+// prepareSessions makes all proxies read their sessions, and in a switchover restore them on the candidate, so that
+// clients need not wait for that.
 func (pl Planner) prepareSessions(ctx context.Context, s *fsm.State, g fsm.Group, candidate fsm.NodeID) {
 	answered, _ := pl.countBusySessions(ctx, s, g)
 	request := newHoldRequest(g, proxy.OpenSpares)
