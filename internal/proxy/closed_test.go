@@ -77,6 +77,30 @@ func TestIdleSessionsHaveNoBackendDuringTheShutdown(t *testing.T) {
 	l.expect("the session with an obstacle", l.query(listening, "SELECT 1"), notMoved+"it uses LISTEN")
 }
 
+func TestPauseDoesNoWorkForIdleSessions(t *testing.T) {
+	l, standby := startLabWithStandby(t, "ALTER ROLE app SET log_statement = 'all'")
+	primary := l.server
+	conns := l.connectIdle(minIdleSessions)
+	l.closeIdle(standby)
+	l.expect("the backends that the shutdown must end", l.runAsSuperuser(countBackendsSQL), "0")
+	const listPIDs = "SELECT array_agg(pid ORDER BY pid) FROM pg_stat_activity WHERE usename = 'app'"
+	spares := l.query(standby.Session("postgres").PgConn(), listPIDs)
+	count := func() map[string]int {
+		const query = "LOG:  execute matriarch proxy"
+		return map[string]int{"primary": l.countInLog(primary, query), "candidate": l.countInLog(standby, query)}
+	}
+	want := count()
+	require.Positive(t, want["candidate"])
+	require.Zero(t, l.park())
+	require.Equal(t, want, count(), "the proxy's queries until the shutdown")
+	l.switchOverTo(standby)
+	l.awaitMoves()
+	want["candidate"] += len(conns) // DISCARD PLANS
+	require.Equal(t, want, count(), "the proxy's queries until all sessions have moved")
+	l.expect("the backends, which have needed no login", l.runAsSuperuser(listPIDs), spares)
+	l.expectNumbers(conns)
+}
+
 func TestRollbackRestoresClosedSessions(t *testing.T) {
 	l, standby := startLabWithStandby(t, "")
 	conns := l.connectIdle(minIdleSessions)
