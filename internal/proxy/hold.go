@@ -291,12 +291,7 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 		l.holds.releaseIf(t.key(), isOwn)
 		return result, nil
 	case Inspect:
-		if !l.holds.inspecting.TryLock() {
-			return result, errors.New("another dry run is in progress")
-		}
-		defer l.holds.inspecting.Unlock()
-		r.Limit = 2 * probeTimeout
-		defer l.holds.releaseIf(t.key(), isOwn)
+		return l.inspect(ctx, t)
 	case Park:
 	default:
 		return result, fmt.Errorf("unknown action %q", r.Action)
@@ -314,9 +309,7 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 		if began.Sub(heldSince) > transactionWait { // The Raft leader has repeated its request.
 			ended.HeldMS = time.Since(heldSince).Milliseconds()
 		}
-		if r.Action == Park {
-			l.holds.resetOutcome(t, ended)
-		}
+		l.holds.resetOutcome(t, ended)
 		result.Add(ended)
 		return result, nil
 	}
