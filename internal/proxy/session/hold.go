@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -46,8 +47,8 @@ type Hold struct {
 	Context context.Context
 	// ReadsAhead makes a session continue as soon as its state is saved for the operation. See Session.ReadAhead.
 	ReadsAhead bool
-	// Estimates, if set with ReadsAhead, is for sessions in use. They share one list of custom parameters, which may be
-	// outdated, so the pause reads them again. See Session.Estimate.
+	// Estimates, if set with ReadsAhead, is for sessions in use. They must not wait for a search of the database's
+	// functions, so the pause reads them again. See Session.Estimate.
 	Estimates bool
 	// ClosesUntil, if set with ReadsAhead, makes a session also close its backend. It ends with the operation.
 	ClosesUntil context.Context
@@ -57,7 +58,6 @@ type Hold struct {
 	// replayed all that its last one had.
 	Detaches, KeepsPosition bool
 
-	began                               time.Time
 	names                               nameCache
 	probeSlots, idleSlots, waitingSlots chan struct{}
 }
@@ -65,7 +65,7 @@ type Hold struct {
 // NewHold returns a hold that lasts until ctx ends. The listed custom parameters move even if no SQL names them.
 func NewHold(ctx context.Context, operation string, customParameters []string) *Hold {
 	return &Hold{
-		Operation: operation, Context: ctx, began: time.Now(), names: nameCache{configured: customParameters},
+		Operation: operation, Context: ctx, names: nameCache{configured: customParameters},
 		probeSlots: make(chan struct{}, probeSlots),
 		idleSlots:  make(chan struct{}, idleSlots), waitingSlots: make(chan struct{}, waitingSlots),
 	}
@@ -224,11 +224,10 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	if s.observed.Parameters.IsIncomplete {
 		return saved, Obstacle("it " + unknownName)
 	}
-	idleSince := s.lastReadyAt
-	if h.Estimates {
-		idleSince = h.began
+	names, guesses := slices.Clone(h.names.configured), []string(nil)
+	if !h.Estimates {
+		names, guesses, err = h.names.get(h.Context, b, nameKey{s.database, s.user}, s.lastReadyAt, parkedAt)
 	}
-	names, guesses, err := h.names.get(h.Context, b, nameKey{s.database, s.user}, idleSince, parkedAt)
 	if err != nil {
 		return saved, err
 	}
