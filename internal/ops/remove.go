@@ -34,39 +34,19 @@ type RemovalPlan struct {
 }
 
 // PlanRemoval validates the removal of a node from the cluster. It refuses a removal that would lose data, block
-// commits, leave Raft without a majority, or leave the host with passwords that cannot be replaced.
+// commits, or leave Raft without a majority.
 func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, n fsm.Node) (*RemovalPlan, error) {
 	err := checkMajority(ctx, r, st, n)
 	if err == nil {
 		err = r.CheckWithRetries(ctx, st, func(st view.Status) error { return checkSuccessorVoter(st, n) })
 	}
 	if !n.IsArbiter() {
-		err = errlist.Join(r.checkGroupWithout(ctx, st, n), err, checkPasswordsReplaceable(st, n))
+		err = errlist.Join(r.checkGroupWithout(ctx, st, n), err)
 	}
 	if err != nil {
 		return nil, err
 	}
 	return &RemovalPlan{r, n}, nil
-}
-
-// checkPasswordsReplaceable refuses to remove a database node while the servers log in to each other with passwords,
-// which its host keeps. It allows the removal if postgresql_tls cannot be changed now, because a node that is down
-// prevents that change until it is removed.
-func checkPasswordsReplaceable(st view.Status, n fsm.Node) error {
-	s := st.State
-	if s.Cluster.Settings.PostgresTLS != fsm.LinksOff {
-		return nil
-	}
-	put := fsm.SettingsPut{Settings: s.Cluster.Settings}
-	put.Settings.PostgresTLS = fsm.LinksBoth
-	isChangeable := checkCertificateSwitch(st, put) == nil && AsError(s.Simulate(st.At, put)) == nil
-	if !isChangeable {
-		return nil
-	}
-	return Refusef("postgresql_tls is off, so the host of node %s would keep passwords that work and cannot be "+
-		"replaced:"+
-		"\nHINT: first run 'matriarch config set postgresql_tls=both', and after the removal run 'matriarch password "+
-		"rotate'", n.Name)
 }
 
 // checkMajority refuses to remove the Raft voter n if the other live voters are not a majority. Raft could then no

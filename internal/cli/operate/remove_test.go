@@ -171,12 +171,6 @@ func TestRemoveLeavesNoPasswordsInSilence(t *testing.T) {
 	}
 	f := newCluster(fsm.LinksOff, false)
 	got := clitest.Invoke(t, f, "", "remove", "coord-3", "--yes")
-	require.Equal(t, 1, got.Code, got)
-	require.Empty(t, f.Submitted)
-	clitest.WantPhrases(t, got.Err, useTLS, rotate)
-
-	f.Leader.SinceKeepalive[viewtest.Coord3] = time.Minute // The setting cannot change while a node is down.
-	got = clitest.Invoke(t, f, "", "remove", "coord-3", "--yes")
 	require.Zero(t, got.Code, got)
 	clitest.WantPhrases(t, got.Out, useTLS, rotate)
 

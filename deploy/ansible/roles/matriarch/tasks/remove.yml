@@ -33,10 +33,16 @@
 - name: Remove the node
   ansible.builtin.command:
     argv: [matriarch, --config, "{{ matriarch_config_file }}", remove, "{{ matriarch_node }}", --yes]
+  register: matriarch_removal
   changed_when: true
   when:
     - inventory_hostname == matriarch_command_host
     - matriarch_node in ((matriarch_cluster_status.stdout | from_json).members | map(attribute='member') | list)
+
+- name: Show the result, which may ask for new passwords
+  ansible.builtin.debug:
+    var: matriarch_removal.stdout_lines
+  when: matriarch_removal.stdout_lines is defined
 
 - name: Stop and disable Matriarch on the removed node
   ansible.builtin.systemd:
