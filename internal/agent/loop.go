@@ -140,11 +140,12 @@ func (a *Agent) publish(v decide.View, p decide.Plan) {
 	}
 	a.snapshot.Store(snap)
 	a.runCallbacks(v, snap.Report)
+	isStoppingForUpgrade := v.State.Cluster.Upgrade.Phase == fsm.UpgradeStopping
 	switch {
+	case old != nil && old.Report.Flushed != snap.Report.Flushed && isStoppingForUpgrade:
+		a.renewer.urgentReport.Notify() // The conversion awaits a standby's last WAL position.
 	case old != nil && old.Report.EqualIgnoringProgress(snap.Report):
-	case old != nil && snap.Report.Open && !old.Report.Open:
-		a.renewer.urgentReport.Notify()
-	case v.State.Cluster.Upgrade.Phase == fsm.UpgradeStopping: // The conversion awaits a standby's last WAL position.
+	case old != nil && snap.Report.Open && !old.Report.Open, isStoppingForUpgrade:
 		a.renewer.urgentReport.Notify()
 	default:
 		a.reportChanged.Notify()
