@@ -11,6 +11,8 @@ import (
 func TestChangedEntryIsNotRead(t *testing.T) {
 	s := reopen(t, nil, t.TempDir())
 	defer s.Close()
+	var fatal error
+	s.fatal.Store(new(func(err error) { fatal = err }))
 	entry := newEntry([]byte(`"a"`), 1)
 	entry.Index, entry.Term = 1, 1
 	for name, damage := range map[string]func(*raft.Log){
@@ -25,6 +27,7 @@ func TestChangedEntryIsNotRead(t *testing.T) {
 		damage(&stored)
 		require.NoError(t, s.BoltStore.StoreLog(&stored))
 		require.ErrorContains(t, s.GetLog(1, new(raft.Log)), "wrong checksum", name)
+		require.ErrorContains(t, fatal, "reset-raft", name)
 	}
 }
 

@@ -54,8 +54,8 @@ type store struct {
 	checkSpace func(*os.File) error // tests replace it to simulate a frozen file system
 
 	heldTerm uint64 // the term of a vote whose candidate is not stored yet; only Raft's main goroutine writes it
-	// fatal, once set, receives the error of a failed write of the term or vote. exitOnError then ends Raft's main
-	// goroutine, in which the library would otherwise panic. A node that cannot store its vote must not continue.
+	// fatal, once set, receives the error of a damaged entry, or of a failed write of the term or vote. After the
+	// latter, exitOnError ends Raft's main goroutine, in which the library would otherwise panic.
 	fatal atomic.Pointer[func(error)]
 }
 
@@ -123,7 +123,11 @@ func (s *store) GetLog(index uint64, l *raft.Log) error {
 	if err := s.BoltStore.GetLog(index, l); err != nil {
 		return err
 	}
-	return verifyChecksum(l)
+	err := verifyChecksum(l)
+	if fatal := s.fatal.Load(); err != nil && fatal != nil {
+		(*fatal)(&DamageError{Path: storeFile, Defect: err})
+	}
+	return err
 }
 
 // StoreLog implements raft.LogStore.
