@@ -144,6 +144,11 @@ func TestOperatingSystemUpgrade(t *testing.T) {
 		}
 		waitCollationProblems(c)
 		o.waitResolved("collation-differs")
+
+		t.Log(o.with("G", "0").with("DB", "app").with("VALUE", "rebuilt").runNext(c1))
+		const countSQL = "SELECT count(*) FROM pg_db_role_setting WHERE 'matriarch.sort_order=rebuilt' = ANY(setconfig)"
+		require.Equal(t, 1, query[int](t, c.WaitPrimary(0), countSQL))
+		require.Zero(t, query[int](t, c.WaitPrimary(1), countSQL), "a confirmation has reached another group")
 	})
 	wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM words", 100)
 }
