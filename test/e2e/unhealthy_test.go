@@ -312,6 +312,14 @@ func TestUnhealthyDisk(t *testing.T) {
 	runFault("suddenly full", "disk_full", "the disk of "+d.mountPoint+" is full", func() {
 		d.fill(0)
 		go faulty.WriteWALUntilError() // the next segment does not fit
+		c.WaitPrimary(0, faulty)
+		c.WaitState("the disk stays full", func(st status) error {
+			d.fill(0) // The node would recover by removing old WAL, so the other program takes that room too.
+			if unhealthyReason(faulty, st) != "disk_full" {
+				return errNotYet
+			}
+			return nil
+		})
 	}, func() { d.freeSpace() })
 	runFault("hangs", "disk_hangs", "PostgreSQL processes do not exit: they are blocked on a hung disk", func() {
 		// The background job thaws the disk even if this test is killed. A process that accesses a frozen file system
