@@ -30,6 +30,8 @@ const (
 	NeedIndexOrder NeedKind = "index order"
 	// NeedForeignServer names a foreign-data wrapper that has servers. Only a site failover looks at this need.
 	NeedForeignServer NeedKind = "foreign server"
+	// NeedPublisher means that a subscription is enabled. Only a site failover looks at this need.
+	NeedPublisher NeedKind = "publisher"
 )
 
 // SortOrderParameter is the parameter of a database with which an operator confirms that its indexes were rebuilt. It

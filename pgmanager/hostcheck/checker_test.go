@@ -199,3 +199,18 @@ func TestForeignServersAreListedAndAreNoFault(t *testing.T) {
 	require.NotContains(t, fmt.Sprint(reading.Needs), "unused")
 	require.Empty(t, findFaults(t, p))
 }
+
+func TestEnabledSubscriptionIsListedAndIsNoFault(t *testing.T) {
+	p := pgtest.Primary(t)
+	listNeeds := func() []fsm.HostNeed {
+		reading, err := (&hostcheck.Reader{Sessions: p.Sessions}).Poll(p.Ctx(), time.Now())
+		require.NoError(t, err)
+		return reading.Needs
+	}
+	publisher := fsm.HostNeed{Kind: fsm.NeedPublisher, Name: "any", Users: "postgres (subscription erp)"}
+	p.SQL("CREATE SUBSCRIPTION erp CONNECTION 'host=/nonexistent' PUBLICATION orders WITH (connect = false)")
+	require.NotContains(t, listNeeds(), publisher)
+	p.SQL("ALTER SUBSCRIPTION erp ENABLE")
+	require.Contains(t, listNeeds(), publisher)
+	require.Empty(t, findFaults(t, p))
+}

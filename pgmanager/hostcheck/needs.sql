@@ -50,7 +50,11 @@ SELECT 'foreign server', fdwname::text, '', 0, 'server ' || min(srvname::text)
 FROM pg_foreign_server JOIN pg_foreign_data_wrapper w ON w.oid = srvfdw
 WHERE fdwname <> 'file_fdw' AND NOT starts_with(fdwname, 'citus_') GROUP BY fdwname
 UNION
--- All databases share this catalog, so only one lists it.
+-- All databases share the next two catalogs, so only one lists them.
+SELECT 'publisher', 'any', '', 0, 'subscription ' || min(subname::text) FROM pg_subscription
+WHERE current_database() = 'postgres' AND subenabled AND subname !~ '^citus_shard_(move|split)_subscription_'
+HAVING count(*) > 0
+UNION
 SELECT 'library', btrim(name, ' "'), '', 0, split_part(setting, '=', 1)
 FROM pg_db_role_setting, unnest(setconfig) setting, string_to_table(substring(setting FROM '=(.*)'), ',') name
 WHERE current_database() = 'postgres' AND starts_with(setting, 'session_preload_libraries=') AND btrim(name, ' "') <> ''

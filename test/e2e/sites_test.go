@@ -506,9 +506,7 @@ func (l *siteLab) failOverWithStalledGroup(t *testing.T) {
 	defer runShell(t, "chmod 750 "+repository+"/*/matriarch-*")
 	l.start("b")
 	l.waitOutput(b0, "would promote", "site", "status")
-	// Without a Raft leader, the restarted nodes start no PostgreSQL that could list its subscriptions.
-	require.Contains(t, b0.CLI("site", "failover", "--yes").Err, "could not check for subscriptions")
-	if r := l.failOver("b", "--run-subscriptions"); !strings.Contains(r.Out+r.Err, "repository is unavailable") {
+	if r := l.failOver("b"); !strings.Contains(r.Out+r.Err, "repository is unavailable") {
 		t.Errorf("the command does not mention the lost repository: %s", r.Out+r.Err)
 	}
 	if err := l.checkBank(); err != nil {

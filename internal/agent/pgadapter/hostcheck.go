@@ -210,12 +210,13 @@ func (k *HostKeeper) update(ctx context.Context, seen hostObservation, now time.
 	return errors.Join(k.readErr, sortErr, k.checkErr, err)
 }
 
-// keepUnreadNeeds returns the needs with those recorded orders and foreign servers that they omit. A database that
-// could not be read may still have them.
+// keepUnreadNeeds returns the needs with those recorded orders, foreign servers and publishers that they omit. A
+// database that could not be read may still have them.
 func keepUnreadNeeds(needs, recorded []fsm.HostNeed) []fsm.HostNeed {
 	needs = slices.Clone(needs)
 	for _, old := range recorded {
-		isKept := old.Kind == fsm.NeedSortOrder || old.Kind == fsm.NeedIndexOrder || old.Kind == fsm.NeedForeignServer
+		isKept := slices.Contains(
+			[]fsm.NeedKind{fsm.NeedSortOrder, fsm.NeedIndexOrder, fsm.NeedForeignServer, fsm.NeedPublisher}, old.Kind)
 		isSame := func(need fsm.HostNeed) bool { return need.Kind == old.Kind && need.Name == old.Name }
 		if isKept && len(needs) < fsm.MaxHostNeeds && !slices.ContainsFunc(needs, isSame) {
 			needs = append(needs, old)

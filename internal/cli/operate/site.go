@@ -215,7 +215,7 @@ func checkEffectsOnProduction(c *cli.Context, f *cmdutil.Factory, s *fsm.State, 
 		errs = append(errs, siteops.CheckNoHooks(c.Context, f.Ops, s, candidates))
 	}
 	if !c.Bool("run-subscriptions") {
-		errs = append(errs, siteops.CheckNoSubscriptions(c.Context, f.Ops, candidates))
+		errs = append(errs, siteops.CheckNoSubscriptions(c.Context, f.Ops, s, candidates))
 	}
 	if !c.Bool("use-foreign-servers") {
 		errs = append(errs, siteops.CheckNoForeignServers(s))

@@ -24,11 +24,18 @@ func (subscriptionClient) Send(_ context.Context, n fsm.Node, _ *rpc.Method, _, 
 }
 
 func TestCheckNoSubscriptions(t *testing.T) {
+	s := fsm.NewState()
 	check := func(name string) error {
 		candidates := []fsm.Node{{ID: "a", Name: "plain"}, {ID: "b", Name: name}}
-		return CheckNoSubscriptions(t.Context(), &ops.Runner{Client: subscriptionClient{}}, candidates)
+		return CheckNoSubscriptions(t.Context(), &ops.Runner{Client: subscriptionClient{}}, s, candidates)
 	}
 	require.NoError(t, check("other"))
 	require.ErrorContains(t, check("subscriber"), "the subscriptions of subscriber,")
 	require.ErrorContains(t, check("silent"), "--run-subscriptions")
+
+	s.Cluster.ActiveProtocol = fsm.HostNeedsProtocol
+	require.NoError(t, check("silent"), "the primary has recorded no subscription")
+	s.Groups[0] = fsm.Group{Host: fsm.HostNeeds{Needs: []fsm.HostNeed{{Kind: fsm.NeedPublisher}}}}
+	require.ErrorContains(t, check("silent"), "the subscriptions of silent,")
+	require.NoError(t, check("other"), "an answer is newer than the record")
 }
