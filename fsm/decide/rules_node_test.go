@@ -953,6 +953,12 @@ var nodeExamples = []nodeExample{
 	{"stuck without a primary", "R300", standby(stuckBeforeFork, group(freeLease)), Configure{Conf{Phase: Open}}},
 	{"slots of a former primary", "R335", standby(func(v *View) { v.PG.SlotsOutdated = true }), ReconcileSlots{}},
 	{"logical slots to copy", "R337", standby(func(v *View) { v.PG.CopySlots = true }), StopPG{}},
+	{
+		"logical slots to copy during a major upgrade", "R340", standby(func(v *View) {
+			v.PG.CopySlots = true
+			v.State.Cluster.Upgrade = fsm.MajorUpgrade{ID: "u", To: 18, Phase: fsm.UpgradePausing}
+		}), nil,
+	},
 	{"a parameter trial has ended", "R338", standby(func(v *View) { v.RunsExpiredTrial = true }), StopPG{}},
 	{
 		"logical slots to copy, but no primary",

@@ -184,8 +184,12 @@ var standbyRules = []NodeRule{
 	},
 	{
 		ID: "R337", Name: "copy logical slots",
-		Why:  "a server loads copied slots only at startup, and cannot drop synchronized slots while it runs",
-		When: func(f Facts) bool { return f.CanFollow && (f.PG.Streaming || f.Conf.NoStream) && f.PG.CopySlots },
+		Why: "a server loads copied slots only at startup, and cannot drop synchronized slots while it runs",
+		When: func(f Facts) bool {
+			// A primary that stops for a major upgrade would not admit this standby again.
+			mayRestart := !f.State.Cluster.Upgrade.IsRunning()
+			return f.CanFollow && (f.PG.Streaming || f.Conf.NoStream) && f.PG.CopySlots && mayRestart
+		},
 		Then: func(f Facts) (Action, fsm.Reason) {
 			return StopPG{}, becausef("restarting to load the logical slots copied from %s", f.holderName())
 		},
