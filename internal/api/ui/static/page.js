@@ -165,9 +165,17 @@ $('action')?.addEventListener('submit', (event) => {
 addEventListener('pageshow', () => { submitted = false; });
 
 // A dry run is valid only for the options with which it ran. The server checks that too.
-$('options')?.addEventListener('input', () => {
-  $('outcome').hidden = true;
-  $('edited').hidden = false;
+function showEdited(isEdited) {
+  $('outcome').hidden = isEdited;
+  $('edited').hidden = !isEdited;
+}
+$('options')?.addEventListener('input', () => showEdited(true));
+
+// After Back, a browser may show the page as it was left. It then gets the options of its own dry run again.
+addEventListener('pageshow', (event) => {
+  if (!event.persisted || !$('options')) return;
+  $('action').reset();
+  showEdited(false);
 });
 
 addEventListener('hashchange', logIn);
