@@ -111,8 +111,9 @@ func (p *proc) write(ctx context.Context, land func()) error {
 }
 
 // countDiskWrites models the counter of a disk. A slow disk completes a write every 500 ms, however long a flush takes.
+// A write to the Raft log that began while the disk was slow keeps it busy until that write ends.
 func (m *machine) countDiskWrites(isHung bool) uint64 {
-	if isHung || m.flushTime.Load() == 0 {
+	if isHung || m.flushTime.Load() == 0 && m.slowRaftWrites.Load() == 0 {
 		return 0
 	}
 	return uint64(time.Since(m.w.startTime) / (500 * time.Millisecond))
@@ -122,6 +123,8 @@ func (m *machine) countDiskWrites(isHung bool) uint64 {
 func (p *process) writeRaftLog() {
 	p.diskGate.pass()
 	if d := time.Duration(p.m.flushTime.Load()); d > 0 {
+		p.m.slowRaftWrites.Add(1)
+		defer p.m.slowRaftWrites.Add(-1)
 		_ = sleep(p.m.w.ctx, 2*d)
 	}
 }

@@ -49,6 +49,7 @@ type machine struct {
 	hung             *diskHang // nil while PostgreSQL's disk responds
 	diskUsage        diskUsage
 	flushTime        atomic.Int64 // the nanoseconds that each flush takes on a slow disk
+	slowRaftWrites   atomic.Int64 // the slow writes to the Raft log that are in progress
 	walRate          int          // if not 0, the number of WAL records that the machine can receive in a second
 	missedTime       atomic.Int64 // the nanoseconds that the clocks missed while they were stopped
 	tags             fsm.Tags
