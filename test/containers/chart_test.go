@@ -28,8 +28,6 @@ func TestChart(t *testing.T) {
 		"serviceAccount.name=team":                  `serviceAccountName: "team"`,
 		"existingSecret=mine":                       `secretName: "mine"`,
 		"appUser=shop":                              `MATRIARCH_MIGRATION_USER, value: "migrator"`,
-		"migrationUser=":                            "MATRIARCH_APP_USER",
-		"migrationUser=null":                        "MATRIARCH_APP_USER", // as with --reuse-values after version 0.2.0
 	} {
 		runCommand(t, "helm", "lint", "--strict", chart, "--set", "existingSecret=s,"+values)
 		if !strings.Contains(runCommand(t, render(values)...), want) {
@@ -48,6 +46,8 @@ func TestChart(t *testing.T) {
 		"databases={shop,shop}":                   "databases",
 		"hba={all all trust}":                     "hba",
 		"coordinator.storage.size=":               "size",
+		"migrationUser=":                          "set migrationUser=migrator",
+		"migrationUser=null":                      "set migrationUser=migrator", // as with --reuse-values after 0.2.0
 		"migrationUser=app":                       "must differ from appUser",
 		"migrationUser=postgres":                  "migrationUser: the role name postgres is reserved",
 

@@ -41,7 +41,7 @@ workers:
 
 database: app
 appUser: app # It reads and writes rows, and can create nothing.
-migrationUser: migrator # It creates the tables. With "", appUser does, and can then become a superuser through Citus.
+migrationUser: migrator # It creates and owns the tables.
 
 # The name of a Secret with the keys cluster-secret, app-password and migration-password. If it is empty, the chart
 # generates one. It is required if you render the chart without access to Kubernetes, as Argo CD and `helm template` do.

@@ -16,6 +16,9 @@ import (
 	"matriarch/pgmanager/pgformat"
 )
 
+// conversionSection names the manual's steps for a cluster whose application role may create objects.
+const conversionSection = "'Convert a cluster with one role' in docs/reference/containers.md"
+
 // ensureLogins creates the roles of env on the local primary if they are missing, and gives them their passwords. The
 // session conn is in the application's database.
 //
@@ -41,10 +44,10 @@ func (p *provisioner) ensureLogins(ctx context.Context, conn *pgx.Conn, s *fsm.S
 	return cmp.Or(errs...)
 }
 
-// warnOfAppRights logs once if the application's role can create objects although a role for migrations is named. A
-// cluster that was created with a single role is like that, also after a restore.
+// warnOfAppRights logs once if the application's role can create objects. A cluster that was created with a single
+// role is like that until it is converted, and so is a restored backup of such a cluster.
 func (p *provisioner) warnOfAppRights(ctx context.Context, conn *pgx.Conn, env Environment) {
-	if p.hasCheckedRights || env.Migration.Name == "" {
+	if p.hasCheckedRights {
 		return
 	}
 	found, err := conn.Exec(ctx, `SELECT WHERE has_database_privilege($1, current_database(), 'CREATE')
@@ -52,7 +55,7 @@ func (p *provisioner) warnOfAppRights(ctx context.Context, conn *pgx.Conn, env E
 	p.hasCheckedRights = err == nil
 	if found.RowsAffected() > 0 {
 		p.log.Warn("the application's role can create objects, so with Citus it can become a superuser",
-			"role", env.App.Name, "hint", "see 'Convert a cluster with one role' in docs/reference/containers.md")
+			"role", env.App.Name, "hint", "see "+conversionSection)
 	}
 }
 

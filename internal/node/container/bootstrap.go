@@ -71,13 +71,11 @@ func checkCopyFits(c newcluster.CopyResult, cfg config.Config, database string) 
 	return nil
 }
 
-// checkRolesOfNewCluster returns an error if env names a role for migrations, but the application's role could still
-// create objects.
+// checkRolesOfNewCluster returns an error if the application's role could create objects.
 func checkRolesOfNewCluster(env Environment, major int) error {
 	if env.Migration.Name != "" && env.UsesCitus && major < 15 {
 		return message.Errorf("cannot reserve CREATE for role %s, because PostgreSQL 14 grants it to every role on "+
-			"a new worker:"+
-			"\nHINT: use a later version, or no role for migrations", env.Migration.Name)
+			"a new worker:\nHINT: use an image with PostgreSQL 15 or later", env.Migration.Name)
 	}
 	return nil
 }

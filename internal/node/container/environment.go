@@ -36,8 +36,8 @@ type Environment struct {
 	UsesCitus    bool
 	ClientNames  []string // further host names under which clients reach the node
 	Database     string
-	App          Login  // The name is empty if no role is created.
-	Migration    Login  // The name is empty if App may create objects.
+	App          Login // App and Migration are both empty if the containers create no roles.
+	Migration    Login
 	Declaration  string // the text of the file, which may be invalid
 	WALVolume    Volume // empty if the WAL is on the main volume
 	CACopyFile   string // empty if no gateway needs a copy of the CA's certificate
@@ -258,10 +258,14 @@ func (v *variables) readDeclaration() string {
 func (v *variables) readLogins() (app, migration Login) {
 	app = v.readLogin("APP")
 	migration = v.readLogin("MIGRATION")
-	if migration.Name != "" {
-		v.require(app.Name != "", "MIGRATION_USER", "needs MATRIARCH_APP_USER")
-		v.require(app.Name != migration.Name, "MIGRATION_USER", "must differ from MATRIARCH_APP_USER")
+	if migration.Name == "" {
+		v.require(app.Name == "", "MIGRATION_USER", "is not set, but role %s needs a second role that owns the tables:"+
+			"\nHINT: set it and MATRIARCH_MIGRATION_PASSWORD_FILE; for an existing cluster, then follow "+
+			conversionSection, app.Name)
+		return app, migration
 	}
+	v.require(app.Name != "", "MIGRATION_USER", "needs MATRIARCH_APP_USER")
+	v.require(app.Name != migration.Name, "MIGRATION_USER", "must differ from MATRIARCH_APP_USER")
 	return app, migration
 }
 

@@ -36,14 +36,14 @@ func TestParseEnvironment(t *testing.T) {
 		}
 		return ParseEnvironment(environ, "b.local")
 	}
-	e, err := parse("PEERS= PEERS_FILE=peers GROUP=2 APP_USER=shop APP_PASSWORD_FILE=app-password ZONE=" +
-		strings.Repeat("z", 200))
+	const app = "APP_USER=shop APP_PASSWORD_FILE=app-password "
+	const both = app + "MIGRATION_USER=m MIGRATION_PASSWORD_FILE=migration-password "
+	e, err := parse(both + "PEERS= PEERS_FILE=peers GROUP=2 ZONE=" + strings.Repeat("z", 200))
 	require.NoError(t, err)
 	require.Equal(t, "b.svc", e.Host)
 	require.EqualValues(t, 2, e.Group)
 	require.Len(t, e.App.Password, 26)
 	require.Len(t, e.Zone, 63)
-	const app = "APP_USER=shop APP_PASSWORD_FILE=app-password "
 	for variables, want := range map[string]string{
 		"PEERS=":                           "PEERS: is not set",
 		"PEERS=a,bb":                       "does not list this node",
@@ -60,15 +60,17 @@ func TestParseEnvironment(t *testing.T) {
 		"GROUP=1 NAME=a":                   "first of the peers",
 		"GROUP=1 CITUS=false":              "without Citus",
 		"CITUS=yes":                        "true, false",
-		"APP_USER=shop":                    "APP_PASSWORD_FILE",
 		"DECLARATION_FILE=blank":           "is empty",
 		"DATABASE=a\x1bb":                  "control characters",
 		"DATABASE=template0":               "reserved",
 		"STOP_WAIT=90":                     "not a duration",
 		"GRUOP=1":                          "unknown variable",
 
-		"APP_USER=postgres APP_PASSWORD_FILE=app-password": "reserved",
-		"APP_USER=shop APP_PASSWORD_FILE=peers":            "one line",
+		app: "set it and MATRIARCH_MIGRATION_PASSWORD_FILE",
+		both + "MIGRATION_USER= MIGRATION_PASSWORD_FILE=": conversionSection,
+		both + "APP_PASSWORD_FILE=":                       "APP_PASSWORD_FILE: is not set",
+		both + "APP_USER=postgres":                        "reserved",
+		both + "APP_PASSWORD_FILE=peers":                  "one line",
 
 		"MIGRATION_USER=m MIGRATION_PASSWORD_FILE=migration-password": "needs MATRIARCH_APP_USER",
 		app + "MIGRATION_USER=m":                                               "is not set",
@@ -80,40 +82,41 @@ func TestParseEnvironment(t *testing.T) {
 		}
 	}
 	must(t, CreateSecrets("."))
-	if again, _ := parse("APP_USER=shop APP_PASSWORD_FILE=app-password"); again.App.Password != e.App.Password {
+	if again, _ := parse(both); again.App.Password != e.App.Password {
 		t.Error("CreateSecrets has replaced an existing secret")
 	}
 }
 
 func TestSecretsWithoutMigrationPassword(t *testing.T) {
 	t.Chdir(t.TempDir())
-	common := []string{
+	environ := []string{
 		"MATRIARCH_PEERS=a", "MATRIARCH_CLUSTER_SECRET_FILE=cluster-secret",
 		"MATRIARCH_APP_USER=app", "MATRIARCH_APP_PASSWORD_FILE=app-password",
+		"MATRIARCH_MIGRATION_USER=migrator", "MATRIARCH_MIGRATION_PASSWORD_FILE=migration-password",
 	}
-	parse := func(more ...string) Environment {
-		e, err := ParseEnvironment(append(more, common...), "a")
-		require.NoError(t, err)
-		return e
-	}
-	second := []string{"MATRIARCH_MIGRATION_USER=migrator", "MATRIARCH_MIGRATION_PASSWORD_FILE=migration-password"}
 	must(t, CreateSecrets("."))
-	require.Equal(t, declaration.Roles{AppUser: "app", MigrationUser: "migrator"}, parse(second...).roles())
-	require.NotEqual(t, parse().digestFiles(), parse(second...).digestFiles())
-	require.NoError(t, checkRolesOfNewCluster(parse(second...), 15))
-	require.ErrorContains(t, checkRolesOfNewCluster(parse(second...), 14), "PostgreSQL 14")
-
-	must(t, os.Remove("migration-password"))
-	_, err := ParseEnvironment(append(second, common...), "a")
-	require.ErrorContains(t, err, "MATRIARCH_MIGRATION_PASSWORD_FILE")
-
-	appPassword := parse().App.Password
+	before, err := ParseEnvironment(environ, "a")
+	require.NoError(t, err)
+	require.Equal(t, declaration.Roles{AppUser: "app", MigrationUser: "migrator"}, before.roles())
 	clusterSecret, err := os.ReadFile("cluster-secret")
 	require.NoError(t, err)
+
+	must(t, os.Remove("migration-password"))
+	_, err = ParseEnvironment(environ, "a")
+	require.ErrorContains(t, err, "MATRIARCH_MIGRATION_PASSWORD_FILE")
+
 	must(t, CreateSecrets("."))
-	require.NotEmpty(t, parse(second...).Migration.Password)
-	require.Equal(t, appPassword, parse().App.Password)
+	after, err := ParseEnvironment(environ, "a")
+	require.NoError(t, err)
+	require.Equal(t, before.App, after.App)
+	require.NotEqual(t, before.digestFiles(), after.digestFiles())
 	kept, err := os.ReadFile("cluster-secret")
 	require.NoError(t, err)
 	require.Equal(t, clusterSecret, kept)
+}
+
+func TestTwoRolesWithCitusNeedPostgreSQL15(t *testing.T) {
+	env := Environment{App: Login{Name: "app"}, Migration: Login{Name: "migrator"}, UsesCitus: true}
+	require.NoError(t, checkRolesOfNewCluster(env, 15))
+	require.ErrorContains(t, checkRolesOfNewCluster(env, 14), "PostgreSQL 15 or later")
 }

@@ -89,10 +89,8 @@ postgresql://{{ .Values.appUser }}@{{ .Release.Name }}-primary.{{ .Release.Names
 - {name: MATRIARCH_CLUSTER_SECRET_FILE, value: /etc/matriarch/secrets/cluster-secret}
 - {name: MATRIARCH_APP_USER, value: {{ .Values.appUser | quote }}}
 - {name: MATRIARCH_APP_PASSWORD_FILE, value: /etc/matriarch/secrets/app-password}
-{{- with .Values.migrationUser }}
-- {name: MATRIARCH_MIGRATION_USER, value: {{ quote . }}}
+- {name: MATRIARCH_MIGRATION_USER, value: {{ .Values.migrationUser | quote }}}
 - {name: MATRIARCH_MIGRATION_PASSWORD_FILE, value: /etc/matriarch/secrets/migration-password}
-{{- end }}
 {{- end }}
 
 {{- define "matriarch.secretName" -}}

@@ -11,13 +11,18 @@
 {{- if and .Values.backup.enabled (not .Values.backup.configSecret) }}
 {{- fail "backup.enabled needs backup.configSecret, the name of a Secret with the key pgbackrest.conf" }}
 {{- end }}
+{{- $conversion := "'Convert a cluster with one role' in docs/reference/containers.md" }}
+{{- if not .Values.migrationUser }}
+{{- $problem := "migrationUser is not set, but appUser needs a second role that owns the tables" }}
+{{- fail (printf "%s: set migrationUser=migrator; for an existing cluster, see %s" $problem $conversion) }}
+{{- end }}
 {{- range $key, $role := pick .Values "appUser" "migrationUser" }}
 {{- if regexMatch "^(postgres|public|none|pg_.*|matriarch(_.*)?)$" $role }}
 {{- fail (printf "%s: the role name %s is reserved" $key $role) }}
 {{- end }}
 {{- end }}
-{{- if eq .Values.appUser (.Values.migrationUser | default "") }}
-{{- fail "migrationUser must differ from appUser: for a single role, leave it empty" }}
+{{- if eq .Values.appUser .Values.migrationUser }}
+{{- fail "migrationUser must differ from appUser" }}
 {{- end }}
 {{- if and .Values.restore.from (not .Values.backup.configSecret) }}
 {{- fail "restore.from needs backup.configSecret, the name of a Secret with the key pgbackrest.conf" }}
@@ -37,7 +42,7 @@
 {{- end }}
 {{- $secretName := include "matriarch.secretName" . }}
 {{- $secret := (lookup "v1" "Secret" .Release.Namespace $secretName).data | default dict }}
-{{- if and .Values.migrationUser $secret (not (hasKey $secret "migration-password")) }}
+{{- if and $secret (not (hasKey $secret "migration-password")) }}
 {{- $problem := printf "Secret %s has no key migration-password, so no pod could start" $secretName }}
-{{- fail (printf "%s: see 'Convert a cluster with one role' in docs/reference/containers.md" $problem) }}
+{{- fail (printf "%s: see %s" $problem $conversion) }}
 {{- end }}

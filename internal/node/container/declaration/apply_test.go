@@ -35,14 +35,14 @@ func TestExtensionScriptsAvoidTheApplicationsSchema(t *testing.T) {
 
 func TestRevokedRightsStayRevoked(t *testing.T) {
 	p := pgtest.Primary(t)
-	p.SQL("CREATE ROLE shop")
+	p.SQL("CREATE ROLE app; CREATE ROLE migrator")
 	for _, want := range []string{"true", "false"} {
 		p.Must(p.Sessions.WithConn(p.Ctx(), "grant privileges", func(c *pgx.Conn) error {
-			p.Must(Roles{AppUser: "shop"}.grantOnce(p.Ctx(), c, "postgres"))
-			return repeatGrants(p.Ctx(), c, "shop", "postgres")
+			p.Must(twoRoles.grantOnce(p.Ctx(), c, "postgres"))
+			return repeatGrants(p.Ctx(), c, "migrator", "postgres")
 		}))
-		p.SQL("DO $$ BEGIN ASSERT has_database_privilege('shop', 'postgres', 'CREATE') = " + want + "; END $$")
-		p.SQL("REVOKE ALL ON DATABASE postgres FROM shop")
+		p.SQL("DO $$ BEGIN ASSERT has_database_privilege('migrator', 'postgres', 'CREATE') = " + want + "; END $$")
+		p.SQL("REVOKE ALL ON DATABASE postgres FROM migrator")
 	}
 }
 

@@ -32,7 +32,7 @@ func TestParseRefusals(t *testing.T) {
 		"{backup: {enabled: true, name: a}, restore: {from: a}}":      "new name",
 		"{backup: {enabled: true, name: a}, settings: {backup: off}}": "cannot contain backup",
 	} {
-		_, err := Parse(text, "app", Roles{AppUser: "app"})
+		_, err := Parse(text, "app", twoRoles)
 		require.True(t, ops.IsError[FailedError](err), text)
 		require.ErrorContains(t, err, want, text)
 	}
@@ -40,7 +40,7 @@ func TestParseRefusals(t *testing.T) {
 
 func mustParse(t *testing.T, text string) Declaration {
 	t.Helper()
-	d, err := Parse(text, "app", Roles{AppUser: "app"})
+	d, err := Parse(text, "app", twoRoles)
 	require.NoError(t, err)
 	return d
 }

@@ -1,7 +1,6 @@
 package declaration
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -14,26 +13,27 @@ import (
 	"matriarch/pgmanager/pgformat"
 )
 
-// Roles names the application's roles. With Citus, a role that may create objects can become a superuser. So if there
-// is a role for migrations, only that role may, and the application's role only reads and writes rows.
+// Roles names the application's roles. With Citus, a role that may create objects can become a superuser. So only the
+// role for migrations may, and the application's role only reads and writes rows. Both names are empty if the
+// containers create no roles.
 type Roles struct {
-	AppUser       string // empty if no role is created
-	MigrationUser string `json:",omitempty"` // empty if AppUser may create objects
+	AppUser       string
+	MigrationUser string `json:",omitempty"` // The tag is part of the format of a declaration's stored digest.
 }
 
 // ListWithPasswords returns the roles that get their passwords from the container's files.
 func (r Roles) ListWithPasswords() []string {
-	return slices.DeleteFunc([]string{r.AppUser, r.MigrationUser}, func(name string) bool { return name == "" })
+	if r.AppUser == "" {
+		return nil
+	}
+	return []string{r.AppUser, r.MigrationUser}
 }
-
-// owner returns the role that may create objects.
-func (r Roles) owner() string { return cmp.Or(r.MigrationUser, r.AppUser) }
 
 // Create creates the roles that are missing on a group's primary. On the coordinator, it also grants them their rights
 // in the named database, to which c must be connected. A role that exists keeps its rights.
 func (r Roles) Create(ctx context.Context, c *pgx.Conn, database string, group fsm.GroupID) error {
 	rows, _ := c.Query(ctx, `SELECT name FROM unnest($1::text[]) name
-		WHERE name <> '' AND name NOT IN (SELECT rolname FROM pg_roles)`, []string{r.AppUser, r.MigrationUser})
+		WHERE name NOT IN (SELECT rolname FROM pg_roles)`, r.ListWithPasswords())
 	missing, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	if err != nil || len(missing) == 0 {
 		return err
@@ -62,7 +62,7 @@ func (r Roles) prepareDatabase(ctx context.Context, c *pgx.Conn, database string
 		err = r.grantOnce(ctx, c, database)
 	}
 	if err == nil {
-		err = repeatGrants(ctx, c, r.owner(), database)
+		err = repeatGrants(ctx, c, r.MigrationUser, database)
 	}
 	if err != nil {
 		return err
@@ -84,13 +84,11 @@ func (r Roles) grantOnce(ctx context.Context, c *pgx.Conn, database string) erro
 
 // formatGrants returns the statements that give newRoles their rights. They must run in the named database.
 func (r Roles) formatGrants(database string, newRoles []string) (sql string) {
-	db, app, owner := pgformat.QuoteIdent(database), pgformat.QuoteIdent(r.AppUser), pgformat.QuoteIdent(r.owner())
-	isAppNew, isOwnerNew := slices.Contains(newRoles, r.AppUser), slices.Contains(newRoles, r.owner())
+	db := pgformat.QuoteIdent(database)
+	app, owner := pgformat.QuoteIdent(r.AppUser), pgformat.QuoteIdent(r.MigrationUser)
+	isAppNew, isOwnerNew := slices.Contains(newRoles, r.AppUser), slices.Contains(newRoles, r.MigrationUser)
 	if isOwnerNew {
 		sql += fmt.Sprintf("GRANT ALL ON DATABASE %s TO %s; GRANT ALL ON SCHEMA public TO %[2]s;", db, owner)
-	}
-	if r.MigrationUser == "" {
-		return sql
 	}
 	if isAppNew {
 		sql += fmt.Sprintf("GRANT CONNECT ON DATABASE %s TO %s; GRANT USAGE ON SCHEMA public TO %[2]s;", db, app)

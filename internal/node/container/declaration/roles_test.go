@@ -19,7 +19,7 @@ import (
 var twoRoles = Roles{AppUser: "app", MigrationUser: "migrator"}
 
 // provision does the work of the containers on each primary. Each role's password is its name.
-func provision(f *citustest.Cluster, roles Roles) {
+func provision(f *citustest.Cluster) {
 	for _, group := range []fsm.GroupID{1, 0, 2} { // A worker can be faster than the coordinator.
 		server := f.Servers[group]
 		if server == nil {
@@ -28,8 +28,8 @@ func provision(f *citustest.Cluster, roles Roles) {
 		c := server.Session(citustest.AppDB)
 		_, err := c.Exec(f.T.Context(), "SET citus.enable_ddl_propagation = off")
 		require.NoError(f.T, err)
-		require.NoError(f.T, roles.Create(f.T.Context(), c, citustest.AppDB, group))
-		for _, role := range []string{roles.AppUser, roles.owner()} {
+		require.NoError(f.T, twoRoles.Create(f.T.Context(), c, citustest.AppDB, group))
+		for _, role := range twoRoles.ListWithPasswords() {
 			_, err := c.Exec(f.T.Context(), fmt.Sprintf("ALTER ROLE %s PASSWORD '%[1]s'", role))
 			require.NoError(f.T, err)
 			require.NoError(f.T, citus.StoreLocalPassword(f.T.Context(), c, role, role))
@@ -38,10 +38,22 @@ func provision(f *citustest.Cluster, roles Roles) {
 }
 
 // declare does the work of the containers, and applies the declaration.
-func declare(f *citustest.Cluster, roles Roles) {
-	provision(f, roles)
+func declare(f *citustest.Cluster) {
+	provision(f)
 	c := f.Servers[0].Session(citustest.AppDB)
-	require.NoError(f.T, roles.prepareDatabase(f.T.Context(), c, citustest.AppDB, true))
+	require.NoError(f.T, twoRoles.prepareDatabase(f.T.Context(), c, citustest.AppDB, true))
+}
+
+// createSingleRole leaves the cluster as release 0.3.0 did without a role for migrations: app may create objects.
+func createSingleRole(f *citustest.Cluster) {
+	for _, server := range f.Servers {
+		c := server.Session(citustest.AppDB)
+		_, err := c.Exec(f.T.Context(), "SET citus.enable_ddl_propagation = off; CREATE ROLE app LOGIN PASSWORD 'app'")
+		require.NoError(f.T, err)
+		require.NoError(f.T, citus.StoreLocalPassword(f.T.Context(), c, "app", "app"))
+	}
+	grants := "GRANT ALL ON DATABASE " + citustest.AppDB + " TO app; GRANT ALL ON SCHEMA public TO app"
+	require.NoError(f.T, runSQL(f.T.Context(), f.Servers[0].Session(citustest.AppDB), grants))
 }
 
 // runAs logs in as a role, and runs statements until one fails.
@@ -98,7 +110,7 @@ func checkAppOnlyUsesRows(f *citustest.Cluster, schemas ...string) {
 func addWorker(f *citustest.Cluster) {
 	f.Servers[2] = citustest.NewServer(f.T).Create()
 	f.ReconcileUntilSynced()
-	provision(f, twoRoles)
+	provision(f)
 	if f.Servers[0].Real {
 		f.Servers[0].Exec(citustest.AppDB, "SELECT rebalance_table_shards(shard_transfer_mode => 'block_writes')")
 		require.Positive(f.T, f.CountShards(2))
@@ -107,7 +119,7 @@ func addWorker(f *citustest.Cluster) {
 
 func TestOnlyMigrationsCreateObjectsInCitus(t *testing.T) {
 	f := citustest.NewCluster(t, 1)
-	declare(f, twoRoles)
+	declare(f)
 	migrate(f, "migrator", "public")
 	migrate(f, "migrator", "early")
 	checkAppOnlyUsesRows(f, "public", "early")
@@ -118,9 +130,9 @@ func TestOnlyMigrationsCreateObjectsInCitus(t *testing.T) {
 
 func TestManualConvertsCitusClusterWithOneRole(t *testing.T) {
 	f := citustest.NewCluster(t, 1)
-	declare(f, Roles{AppUser: "app"})
+	createSingleRole(f)
 	migrate(f, "app", "public")
-	declare(f, twoRoles)
+	declare(f)
 	migrate(f, "app", "early") // The second role alone takes no right away.
 
 	manual, err := os.ReadFile("../../../../docs/reference/containers.md")
