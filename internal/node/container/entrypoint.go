@@ -48,7 +48,7 @@ type entryPoint struct {
 	env       Environment
 	volume    Volume
 	log       *slog.Logger
-	host      enroll.Host // prints the notes of a bootstrap or join, but not the warnings
+	host      enroll.Host
 	startedAt time.Time
 	discovery *discovery.Client
 	agent     supervisor
@@ -79,8 +79,7 @@ func Run(ctx context.Context, out io.Writer) error {
 	}
 	e := &entryPoint{
 		env: env, volume: ImageVolume, log: log, discovery: discovery.NewClient(env.Key, discoveryPort),
-		startedAt: time.Now(), startup: newWaitTracker(log),
-		host: enroll.Host{ConfigFile: ImageVolume.ConfigFile(), Now: time.Now, Err: out, Warn: func(...string) {}},
+		startedAt: time.Now(), startup: newWaitTracker(log), host: newEnrollHost(out, log),
 	}
 	e.reportFiles(env, errNotApplied)
 	err = e.run(ctx, out)
@@ -88,6 +87,16 @@ func Run(ctx context.Context, out io.Writer) error {
 		return nil
 	}
 	return err
+}
+
+// newEnrollHost returns the host for a bootstrap or join. Their warnings go to log, and their other output to out.
+func newEnrollHost(out io.Writer, log *slog.Logger) enroll.Host {
+	warn := func(warnings ...string) {
+		for _, warning := range warnings {
+			log.Warn(warning)
+		}
+	}
+	return enroll.Host{ConfigFile: ImageVolume.ConfigFile(), Now: time.Now, Err: out, Warn: warn}
 }
 
 // checkPlatform returns an error if the container was started with options that PostgreSQL cannot run with.
