@@ -27,6 +27,7 @@ func TestChart(t *testing.T) {
 		"workers.walStorage.size=2Gi":               "storage: 2Gi",
 		"serviceAccount.name=team":                  `serviceAccountName: "team"`,
 		"existingSecret=mine":                       `secretName: "mine"`,
+		"checkPeers=false":                          "before-hook-creation,hook-succeeded,hook-failed",
 		"appUser=shop":                              `MATRIARCH_MIGRATION_USER, value: "migrator"`,
 	} {
 		runCommand(t, "helm", "lint", "--strict", chart, "--set", "existingSecret=s,"+values)

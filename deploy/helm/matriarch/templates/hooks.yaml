@@ -2,6 +2,9 @@
 The Job check-peers refuses an upgrade or a rollback that would delete the pod of a member, and with it perhaps shards.
 The Job wait reports whether the cluster has applied the new values. Both omit the label app.kubernetes.io/name, so that
 no Service selects them.
+
+Helm prints the log of a failed Job, but "helm uninstall" deletes no hook. A failed Job wait is therefore deleted at
+once: "matriarch container wait" repeats its message in any pod.
 */}}
 {{- range $command, $events := dict "check-peers" "pre-upgrade,pre-rollback" "wait" "post-upgrade,post-rollback" }}
 {{- if or $.Values.checkPeers (eq $command "wait") }}
@@ -12,7 +15,7 @@ metadata:
   name: {{ $.Release.Name }}-{{ $command }}
   annotations:
     helm.sh/hook: {{ $events }}
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded{{ if eq $command "wait" }},hook-failed{{ end }}
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
