@@ -30,8 +30,8 @@ func (s *State) NeedsMigration() bool {
 // `since:"4"`, and a new command implements the interface versioned. The zero value of a new field must mean what
 // earlier versions did, and must be omitted from JSON.
 //
-// Nothing newer than Cluster.ActiveProtocol enters the Raft log. The manual calls this version the gate. An operator
-// raises it once every node's binary knows the new version. Until then each node may return to its previous binary.
+// Nothing newer than Cluster.ActiveProtocol enters the Raft log. An operator raises that version once every node's
+// binary knows the new one. Until then each node may return to its previous binary.
 
 // versioned is a command that was added after OldestProtocol, or whose version depends on its content.
 type versioned interface{ since() int }

@@ -253,8 +253,7 @@ func (f Facts) hasEnoughBetterRankedStandbys(n fsm.Node) bool {
 }
 
 // syncRank rates a standby for the synchronous standby set. The lowest rank is best. A standby in the primary's zone
-// gets a penalty if other zones are preferred, and a standby with recovery_min_apply_delay gets a larger penalty
-// (design/elections.md#members-of-the-set).
+// gets a penalty if other zones are preferred, and a standby with recovery_min_apply_delay gets a larger penalty.
 func (f Facts) syncRank(n fsm.Node) (rank int) {
 	if n.Report.Delay != "" {
 		rank += 2

@@ -54,13 +54,13 @@ var helpTexts = map[string]string{
 	"api.rate_limit": "Maximum number of requests per second from one client address, with bursts of twice that " +
 		"number. 0 means no limit.",
 	"api.tls": "If on, the port accepts only HTTPS, even for health checks. If off, it accepts plain HTTP, and also " +
-		"HTTPS if a credential is configured. Credentials are accepted only over HTTPS. The certificate is " +
-		"cert_file, or else the node's certificate from the cluster's CA.",
+		"HTTPS if api.ui is on or a credential is configured. Credentials are accepted only over HTTPS. The " +
+		"certificate is cert_file, or else the node's certificate from the cluster's CA.",
 	"api.cert_file": "Your own certificate for HTTPS, including its chain. Reloaded when the file changes.",
 	"api.key_file":  "Private key for api.cert_file.",
 	"api.client_ca_file": "CA of the clients' certificates. A password or token then counts only together with such " +
-		"a certificate, which certificates.crl_file can revoke. A certificate alone reads only what is public " +
-		"while api.reads is open. Reloaded when the file changes.",
+		"a certificate, which certificates.crl_file can revoke. A certificate alone reads only the public fields " +
+		"and /metrics, even if api.reads is closed. Reloaded when the file changes.",
 	"api.token_file": "File with a bearer token of at least 20 characters that authenticates clients. Reloaded when " +
 		"the file changes.",
 	"api.username":      "User name for HTTP basic authentication, as in Patroni. Requires password_file.",

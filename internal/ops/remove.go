@@ -115,7 +115,7 @@ func checkSuccessorVoter(st view.Status, n fsm.Node) error {
 		}
 	}
 	return Refusef("%s is needed as a Raft voter, and no other node can take over its vote:"+
-		"\nHINT: first start a database node that is not tagged never_voter", n.Name)
+		"\nHINT: first start another database node, which must not belong to a standby site", n.Name)
 }
 
 // hasRaftLeader asks a voter whether it is in contact with a Raft leader. The voter is asked directly, because the
