@@ -62,16 +62,16 @@ api:
   # limit.
   rate_limit: 200
   # If on, the port accepts only HTTPS, even for health checks. If off, it accepts plain HTTP, and also HTTPS if
-  # a credential is configured. Credentials are accepted only over HTTPS. The certificate is cert_file, or else
-  # the node's certificate from the cluster's CA.
+  # api.ui is on or a credential is configured. Credentials are accepted only over HTTPS. The certificate is
+  # cert_file, or else the node's certificate from the cluster's CA.
   tls: "off"
   # Your own certificate for HTTPS, including its chain. Reloaded when the file changes.
   cert_file: ""
   # Private key for api.cert_file.
   key_file: ""
   # CA of the clients' certificates. A password or token then counts only together with such a certificate, which
-  # certificates.crl_file can revoke. A certificate alone reads only what is public while api.reads is open.
-  # Reloaded when the file changes.
+  # certificates.crl_file can revoke. A certificate alone reads only the public fields and /metrics, even if
+  # api.reads is closed. Reloaded when the file changes.
   client_ca_file: ""
   # File with a bearer token of at least 20 characters that authenticates clients. Reloaded when the file changes.
   token_file: ""
