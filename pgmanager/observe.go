@@ -33,6 +33,7 @@ type Monitor struct {
 
 	recovery recoveryWatch
 	resting  restingState
+	lastPID  int // the postmaster that was last observed; guarded by the lock of the monitoring session
 }
 
 // Observation is a snapshot of the local server's state, read with one SQL query. If the server does not answer, only
@@ -179,6 +180,10 @@ func (m *Monitor) observe(ctx context.Context, query func(context.Context) (Obse
 	if !session.Lock(ctx) {
 		o.Reason = describeFailure(ctx.Err())
 		return o
+	}
+	if m.lastPID != p.PID { // The session has ended with its postmaster, which no observation may have noticed.
+		session.Drop()
+		m.lastPID = p.PID
 	}
 	// Do not connect to a starting server: each refused connection forks a process, which delays the start.
 	if session.Conn == nil && p.Status == "starting" {

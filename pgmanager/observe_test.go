@@ -137,6 +137,17 @@ func TestObservationHasOldestPreparedTransaction(t *testing.T) {
 	}
 }
 
+func TestFirstObservationAfterARestartSucceeds(t *testing.T) {
+	p := pgtest.Primary(t)
+	require.True(t, p.Observe().Reachable)
+	p.Must(p.Cmd.Process.Signal(syscall.SIGINT)) // Stop would also close the monitoring session.
+	p.Must(p.Cmd.Wait())
+	p.Launch()
+	p.SQLAsOwner("SELECT 1")
+	o := p.Monitor.Observe(p.Ctx())
+	require.True(t, o.Reachable, o.Reason)
+}
+
 func TestObservationIsPlannedOnce(t *testing.T) {
 	p := pgtest.Primary(t)
 	for range 10 {
