@@ -5,7 +5,7 @@ ARG BASE_IMAGE=docker.io/citusdata/citus:14.0.0-pg17
 ARG GO_IMAGE=docker.io/library/golang:1.27
 
 FROM ${GO_IMAGE} AS build
-ARG MATRIARCH_VERSION=0.3.0
+ARG MATRIARCH_VERSION=0.4.0
 WORKDIR /src
 COPY . .
 RUN CGO_ENABLED=0 /usr/local/go/bin/go build -buildvcs=false \
