@@ -221,11 +221,17 @@ func (r *Rewinder) prepare(ctx context.Context, up host.Upstream, src SourceInfo
 	if err := r.recoverSingleUser(ctx, host.PendingRewind{Epoch: up.Epoch, Fork: fork}); err != nil {
 		return err
 	}
-	// A dry run also transfers all changed data. It is stopped when the transfer begins, because it has passed by then.
+	// The dry run has passed once it has found the last common checkpoint. It would then go on to list all files of
+	// both servers, and to transfer the changed data.
 	errPassed := errors.New("the dry run has passed")
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	err := r.runPGRewind(ctx, up, src, func(int64, int64) { cancel(errPassed) }, "--dry-run")
+	stopAtFileList := func(line string) {
+		if strings.HasSuffix(line, "reading source file list") {
+			cancel(errPassed)
+		}
+	}
+	err := r.runPGRewind(ctx, up, src, stopAtFileList, "--dry-run")
 	if errors.Is(err, errPassed) {
 		return nil
 	}
@@ -248,7 +254,7 @@ func (r *Rewinder) rewindFiles(
 		return err
 	}
 	defer held.close()
-	if err := r.runPGRewind(ctx, up, src, progress, "--no-sync"); err != nil {
+	if err := r.runPGRewind(ctx, up, src, newProgressParser(progress), "--no-sync"); err != nil {
 		return err
 	}
 	if err := r.Host.SyncDataDir(ctx, r.Host.DataDir); err != nil {
@@ -261,7 +267,7 @@ func (r *Rewinder) rewindFiles(
 }
 
 func (r *Rewinder) runPGRewind(
-	ctx context.Context, up host.Upstream, src SourceInfo, progress ProgressFunc, options ...string,
+	ctx context.Context, up host.Upstream, src SourceInfo, onLine func(string), options ...string,
 ) error {
 	pass, done, err := r.Sessions.WritePassFile(up)
 	if err != nil {
@@ -280,7 +286,7 @@ func (r *Rewinder) runPGRewind(
 		"--target-pgdata=" + r.Host.DataDir, "--source-server=" + ci.String(), "--no-ensure-shutdown", "--progress",
 	}
 	_, err = r.Host.Run(ctx, host.Command{
-		Name: "pg_rewind", Args: slices.Concat(args, restore, options), OnLine: newProgressParser(progress),
+		Name: "pg_rewind", Args: slices.Concat(args, restore, options), OnLine: onLine,
 		Env: append(connectionEnv(r.Host.Config, up, r.Host.TLSFilePaths().Superuser), pass...),
 	})
 	return err
