@@ -42,6 +42,12 @@ type rule struct {
 	replacement string
 }
 
+// ruleKeywords has, in lower case, a substring of everything that a rule can match.
+var ruleKeywords = []string{
+	"mt1.", "scram-sha-256$", "md5", "bearer", "basic", "://", "pass", "secret", "credential", "key", "authorization",
+	"token",
+}
+
 func compileRules() []rule {
 	mk := func(find, with string) rule { return rule{regexp.MustCompile(find), with} }
 	return []rule{
@@ -114,6 +120,39 @@ func (r *Redactor) Clean(text string) string {
 	text = keyRegion.ReplaceAllStringFunc(text, func(region string) string {
 		return keyLine.ReplaceAllString(keyBlock.ReplaceAllString(region, Removed), Removed)
 	})
+	return r.applyRulesNearKeywords(text)
+}
+
+// maxRuleLines is the most lines that a rule's match spans: a key, its separator and its value. Blank lines do not
+// count, and neither do the lines that continue an entry of PostgreSQL's log after a tab.
+const maxRuleLines = 3
+
+// applyRulesNearKeywords has the same result as applyRules, which is too slow for megabytes of harmless text.
+func (r *Redactor) applyRulesNearKeywords(text string) string {
+	var out, passage strings.Builder
+	linesLeft := 0
+	for line := range strings.Lines(text) {
+		lower := strings.ToLower(line)
+		switch {
+		case slices.ContainsFunc(ruleKeywords, func(word string) bool { return strings.Contains(lower, word) }):
+			linesLeft = maxRuleLines
+		case line[0] != '\t' && strings.TrimSpace(line) != "":
+			linesLeft--
+		}
+		if linesLeft > 0 {
+			passage.WriteString(line)
+			continue
+		}
+		if passage.Len() > 0 {
+			out.WriteString(r.applyRules(passage.String()))
+			passage.Reset()
+		}
+		out.WriteString(line)
+	}
+	return out.String() + r.applyRules(passage.String())
+}
+
+func (r *Redactor) applyRules(text string) string {
 	for _, x := range r.rules {
 		text = x.pattern.ReplaceAllString(text, x.replacement)
 	}

@@ -50,6 +50,28 @@ func TestSecretsAreRemovedByPattern(t *testing.T) {
 	})
 }
 
+func TestSkippedLinesHaveNoSecrets(t *testing.T) {
+	pieces := []string{
+		"\n", "\n", "\n", "\nx\n", "\n\t", " ", "=", ":", "'", `"`, `\`, "$$", "hunter22", "PASSWORD", "passwd", "Secret",
+		"credential", "api_key", "authorization", "Token", "Basic", "bearer", "md5" + strings.Repeat("0", 32),
+		"\n=\n", "\n'x'", "\n\n", "passphrase",
+	}
+	for _, place := range secretContexts {
+		pieces = append(pieces, fmt.Sprintf(place, "hunter22"))
+	}
+	r := New(nil)
+	check := func(t rapid.TB, text string) {
+		if got, want := r.applyRulesNearKeywords(text), r.applyRules(text); got != want {
+			t.Fatalf("%q became %q, want %q", text, got, want)
+		}
+	}
+	check(t, "a\npassword\n\n=\n \n'hunter22'\nb\nc\n")
+	check(t, "a\npassword\n'hunter\n\t2\n\t2\n\t2\n\t2'\nb\nc\n")
+	rapid.Check(t, func(t *rapid.T) {
+		check(t, strings.Join(rapid.SliceOf(rapid.SampledFrom(pieces)).Draw(t, "pieces"), ""))
+	})
+}
+
 func TestKnownSecretsAreRemoved(t *testing.T) {
 	r := New([]string{"hunter22\n", "hunter22-and-more", "abc", ""})
 	if got := r.Clean("x hunter22-and-more y hunter22 z abc"); got != "x [removed] y [removed] z abc" {
