@@ -212,26 +212,35 @@ func (r *Rewinder) rewindFilesWithRetries(
 	}
 }
 
-// prepare provides the WAL and the clean shutdown that pg_rewind needs, and checks the result with a dry run. It
-// leaves reserve bytes free on the WAL's disk.
+// prepare provides the WAL and the clean shutdown that pg_rewind needs. It leaves reserve bytes free on the WAL's disk.
+//
+// A dry run then checks the result, and fetches missing WAL from the archive. If the real run fetched that WAL and then
+// failed, it would count as having changed files. The dry run is stopped once it has all the WAL, because it would go
+// on to list the files of both servers, and to transfer the changed data.
 func (r *Rewinder) prepare(ctx context.Context, up host.Upstream, src SourceInfo, fork fsm.LSN, reserve int64) error {
-	if err := r.fetchRemovedWAL(ctx, up, fork, reserve); err != nil {
-		return fmt.Errorf("could not fetch the WAL from before the divergence: %w", err)
+	control, err := r.Host.ControlData(ctx)
+	if err != nil {
+		return err
+	}
+	lastStep := "reading source file list"
+	if control.Checkpoint >= fork { // That checkpoint may have removed WAL, also from after the divergence.
+		lastStep = "need to copy"
+		if err := r.fetchRemovedWAL(ctx, up, fork, control.SegmentSize, reserve); err != nil {
+			return fmt.Errorf("could not fetch the WAL from before the divergence: %w", err)
+		}
 	}
 	if err := r.recoverSingleUser(ctx, host.PendingRewind{Epoch: up.Epoch, Fork: fork}); err != nil {
 		return err
 	}
-	// The dry run has passed once it has found the last common checkpoint. It would then go on to list all files of
-	// both servers, and to transfer the changed data.
 	errPassed := errors.New("the dry run has passed")
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stopAtFileList := func(line string) {
-		if strings.HasSuffix(line, "reading source file list") {
+	stopAtLastStep := func(line string) {
+		if strings.HasPrefix(line, "pg_rewind: "+lastStep) {
 			cancel(errPassed)
 		}
 	}
-	err := r.runPGRewind(ctx, up, src, stopAtFileList, "--dry-run")
+	err = r.runPGRewind(ctx, up, src, stopAtLastStep, "--dry-run")
 	if errors.Is(err, errPassed) {
 		return nil
 	}
@@ -295,11 +304,9 @@ func (r *Rewinder) runPGRewind(
 // fetchRemovedWAL copies the segments from before forkLSN that only the primary still has. pg_rewind reads the local
 // WAL back to the last common checkpoint, and a checkpoint after the divergence may have removed that WAL. The primary
 // retains it through this node's slot. The newest segments are copied first, and reserve bytes stay free.
-func (r *Rewinder) fetchRemovedWAL(ctx context.Context, primary host.Upstream, forkLSN fsm.LSN, reserve int64) error {
-	c, err := r.Host.ControlData(ctx)
-	if err != nil || c.Checkpoint < forkLSN {
-		return err
-	}
+func (r *Rewinder) fetchRemovedWAL(
+	ctx context.Context, primary host.Upstream, forkLSN fsm.LSN, segmentSize uint64, reserve int64,
+) error {
 	free, err := r.freeWALBytes()
 	if err != nil {
 		return err
@@ -316,17 +323,17 @@ func (r *Rewinder) fetchRemovedWAL(ctx context.Context, primary host.Upstream, f
 		return err
 	}
 	for _, name := range names {
-		_, start, isSegment := pgformat.ParseSegmentName(name, c.SegmentSize)
-		if !isSegment || start+fsm.LSN(c.SegmentSize) > forkLSN || r.Host.Exists(r.Host.WALPath(name)) {
+		_, start, isSegment := pgformat.ParseSegmentName(name, segmentSize)
+		if !isSegment || start+fsm.LSN(segmentSize) > forkLSN || r.Host.Exists(r.Host.WALPath(name)) {
 			continue
 		}
-		if room < c.SegmentSize {
+		if room < segmentSize {
 			break
 		}
-		room -= c.SegmentSize
+		room -= segmentSize
 		// A whole segment would exceed the session's limit for one message.
 		rows, _ := conn.Query(ctx, `SELECT pg_read_binary_file($1, start, 1 << 20)
-			FROM generate_series(0, $2::int8 - 1, 1 << 20) AS start`, "pg_wal/"+name, c.SegmentSize)
+			FROM generate_series(0, $2::int8 - 1, 1 << 20) AS start`, "pg_wal/"+name, segmentSize)
 		chunks, err := pgx.CollectRows(rows, pgx.RowTo[[]byte])
 		if err != nil {
 			return err

@@ -350,23 +350,28 @@ exit 1
 	a.Follow(b, pgtest.Epoch(2))
 }
 
-func TestDryRunOfARewindComparesNoFiles(t *testing.T) {
-	a := pgtest.Primary(t)
-	b := pgtest.Clone(t, a, pgtest.Epoch(1))
-	detachStandby(b, a)
-	a.SQL("CREATE TABLE public.lost ()")
-	a.Stop(syscall.SIGINT)
-	b.Promote()
-	_, _, fork := b.PromotionPoint()
-	tools := a.Host.Tools()
-	// This dry run prints the real lines up to the list of files, and then never ends by itself.
-	a.UseToolsIn(pgtest.ToolsWith(t, tools, "pg_rewind", `#!/bin/sh
+func TestDryRunOfARewindEndsOnceItHasAllWAL(t *testing.T) {
+	// A fast shutdown writes a checkpoint after the divergence.
+	for signal, lastStep := range map[syscall.Signal]string{
+		syscall.SIGQUIT: "source file list", syscall.SIGINT: "need to copy",
+	} {
+		a := pgtest.Primary(t)
+		b := pgtest.Clone(t, a, pgtest.Epoch(1))
+		detachStandby(b, a)
+		a.SQL("CREATE TABLE public.lost ()")
+		a.Stop(signal)
+		b.Promote()
+		_, _, fork := b.PromotionPoint()
+		tools := a.Host.Tools()
+		// This dry run prints only the expected line of the real output, and never ends by itself.
+		a.UseToolsIn(pgtest.ToolsWith(t, tools, "pg_rewind", `#!/bin/sh
 case "$*" in *--dry-run*)
-	`+tools.Path("pg_rewind")+` "$@" 2>&1 | sed -n '1,/source file list/p' >&2
+	`+tools.Path("pg_rewind")+` "$@" 2>&1 | grep '`+lastStep+`' >&2
 	exec sleep 600
 esac
 exec `+tools.Path("pg_rewind")+` "$@"`))
-	require.NoError(t, a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil))
+		require.NoError(t, a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil), lastStep)
+	}
 }
 
 // TestInterruptedRewindContinues interrupts one rewind in each step that can be repeated.
