@@ -18,7 +18,7 @@ import (
 // containers create no roles.
 type Roles struct {
 	AppUser       string
-	MigrationUser string `json:",omitempty"` // The tag is part of the format of a declaration's stored digest.
+	MigrationUser string `json:",omitempty"` // The tag keeps the stored digest of a cluster without roles unchanged.
 }
 
 // ListWithPasswords returns the roles that get their passwords from the container's files.
