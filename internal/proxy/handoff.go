@@ -21,6 +21,9 @@ const (
 	obstacleWait, obstacleInterval = 3 * time.Second, 250 * time.Millisecond
 	// followDelay lets the gateways learn of a new primary before they choose a node for its sessions.
 	followDelay = time.Second
+	// followInterval is the time between two sessions that follow the primary. It outlasts a handoff with its login, so
+	// that no session waits for the handoffs of others.
+	followInterval = 50 * time.Millisecond
 	// A session that begins within followWindow of a new primary may have chosen its node before the change.
 	followWindow = 2 * time.Second
 )
@@ -46,7 +49,7 @@ func (c *movableConn) leaveAfter(trigger context.Context, detail string) (stop f
 func (c *movableConn) followPrimary(s *assignment) {
 	if c.isFromGateway && c.l.Kind == Primary && !s.IsLocal {
 		go func() {
-			if poll.Sleep(s.ctx, followDelay) {
+			if poll.Sleep(s.ctx, followDelay) && c.l.followTurns.Wait(s.ctx) == nil {
 				c.detach(s.ctx)
 			}
 		}()

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 	"github.com/stretchr/testify/require"
+	"golang.org/x/time/rate"
 
 	"matriarch/fsm"
 	"matriarch/internal/proxy/session"
@@ -185,6 +186,23 @@ func TestSessionsFollowThePrimary(t *testing.T) {
 	l.switchOver()
 	l.awaitSessions(0, 1)
 	l.expect("the parameter", l.query(conn, "SHOW app.tenant"), "b")
+}
+
+func TestSessionsFollowThePrimaryInTurns(t *testing.T) {
+	l := startGatewayLab(t, "")
+	turns := l.proxy.listeners[0].followTurns
+	turns.SetLimit(rate.Every(time.Hour))
+	conns := []*pgconn.PgConn{l.connect(""), l.connect(""), l.connect("")}
+	l.startSecondProxy()
+	l.park()
+	l.switchOver()
+	l.server.Eventually("two sessions wait for their turns", func(context.Context) bool { return turns.Tokens() < -1 })
+	l.awaitSessions(2, 1)
+	for _, conn := range conns {
+		l.expect("a query before or after the session's turn", l.query(conn, "SELECT 1"), "1")
+	}
+	l.proxy.Drain() // A stopping node does not wait for the turns.
+	l.awaitSessions(0, 3)
 }
 
 func TestReaderDoesNotGoBackInTime(t *testing.T) {

@@ -15,6 +15,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"matriarch/fsm"
 	"matriarch/internal/proxy/login"
 	"matriarch/internal/proxy/session"
@@ -54,6 +56,7 @@ type listener struct {
 	moveSource  MoveSource
 	holds       *holds
 	handoffs    *session.Hold
+	followTurns *rate.Limiter // see followInterval
 	verifiers   verifierCache
 	cancellable sync.Map // see acceptCancels
 }

@@ -14,6 +14,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"golang.org/x/time/rate"
+
 	"matriarch/fsm"
 	"matriarch/internal/proxy/access"
 	"matriarch/internal/util/dnscache"
@@ -207,6 +209,7 @@ func openListener(c Listener, cfg Config, listen func() (net.Listener, error)) (
 		Listener: c, tcp: l.(*net.TCPListener), source: cfg.Source, dialer: cfg.Dial, requestProbe: cfg.RequestProbe,
 		log: cfg.Log.With("listener", string(c.Kind)), balancer: newBalancer(),
 		clients: newClientCounter(c.MaxPerClient), moveSource: cfg.MoveSource, holds: newHolds(c.CustomParameters),
+		followTurns: rate.NewLimiter(rate.Every(followInterval), 1),
 	}, nil
 }
 
