@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
 	"golang.org/x/time/rate"
 
 	"matriarch/fsm"
