@@ -18,6 +18,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -143,7 +144,9 @@ func TestFirstObservationAfterARestartSucceeds(t *testing.T) {
 	p.Must(p.Cmd.Process.Signal(syscall.SIGINT)) // Stop would also close the monitoring session.
 	p.Must(p.Cmd.Wait())
 	p.Launch()
-	p.SQLAsOwner("SELECT 1")
+	p.Must(poll.Until(p.Ctx(), poll.Interval, func() (bool, error) {
+		return p.Sessions.Exec(p.Ctx(), "query the new server", "SELECT") == nil, nil
+	}))
 	o := p.Monitor.Observe(p.Ctx())
 	require.True(t, o.Reachable, o.Reason)
 }
