@@ -93,7 +93,7 @@ func Run(ctx context.Context, out io.Writer) error {
 func newEnrollHost(out io.Writer, log *slog.Logger) enroll.Host {
 	warn := func(warnings ...string) {
 		for _, warning := range warnings {
-			log.Warn(warning)
+			log.Warn("the setup of this node has a warning", "warning", warning)
 		}
 	}
 	return enroll.Host{ConfigFile: ImageVolume.ConfigFile(), Now: time.Now, Err: out, Warn: warn}

@@ -20,6 +20,6 @@ func TestWarningsOfBootstrapAndJoinAreLogged(t *testing.T) {
 	require.Empty(t, out.String())
 
 	host.Warn("first", "second")
-	require.Contains(t, out.String(), `"level":"warn","msg":"first"`)
-	require.Contains(t, out.String(), `"level":"warn","msg":"second"`)
+	require.Contains(t, out.String(), `"warning":"first"`)
+	require.Contains(t, out.String(), `"warning":"second"`)
 }

@@ -52,8 +52,8 @@ func TestSecretsAreRemovedByPattern(t *testing.T) {
 
 func TestSkippedLinesHaveNoSecrets(t *testing.T) {
 	pieces := []string{
-		"\n", "\n", "\n", "\nx\n", "\n\t", " ", "=", ":", "'", `"`, `\`, "$$", "hunter22", "PASSWORD", "passwd", "Secret",
-		"credential", "api_key", "authorization", "Token", "Basic", "bearer", "md5" + strings.Repeat("0", 32),
+		"\n", "\n", "\n", "\nx\n", "\n\t", " ", "=", ":", "'", `"`, `\`, "$$", "hunter22", "PASSWORD", "passwd",
+		"Secret", "credential", "api_key", "authorization", "Token", "Basic", "bearer", "md5" + strings.Repeat("0", 32),
 		"\n=\n", "\n'x'", "\n\n", "passphrase",
 	}
 	for _, place := range secretContexts {
