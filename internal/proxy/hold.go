@@ -17,7 +17,7 @@ import (
 const (
 	// transactionWait is how long one Park request waits for open transactions.
 	transactionWait = 250 * time.Millisecond
-	// loginWait is how long a login may take before a hold ignores it. Its client is not authenticated yet.
+	// loginWait is how long one Park request waits for a login. A slower one counts as an open transaction.
 	loginWait = time.Second
 	// probeTimeout is how long the proxy waits for its own queries, which take longer with more sessions.
 	probeTimeout = 5 * time.Second
@@ -214,10 +214,11 @@ func (all *holds) listSessions(key targetKey) []*movableConn {
 	return all.list(func(_ *movableConn, at targetKey) bool { return at == key })
 }
 
-// countLongBusy counts the sessions of a server that have been busy for longer than transactionWait.
+// countLongBusy counts the sessions of a server that have been busy for longer than a Park request would wait.
 func (all *holds) countLongBusy(key targetKey) (count int) {
 	for _, c := range all.listSessions(key) {
-		if status := c.session.Status(); status.BusyFor > transactionWait && !status.IsLoggingIn {
+		status := c.session.Status()
+		if status.BusyFor > transactionWait && (!status.IsLoggingIn || status.BusyFor >= loginWait) {
 			count++
 		}
 	}
@@ -232,8 +233,10 @@ func listUnparked(sessions []*movableConn, transactionLimit time.Duration) (r Ho
 		case status.Obstacle == session.LockObstacle: // The lock may be gone at the next attempt.
 			r.Busy++
 		case !status.IsHeld || status.Phase == session.Parked:
-		case status.IsLoggingIn:
-			isPending = isPending || status.BusyFor < loginWait
+		case status.IsLoggingIn && status.BusyFor < loginWait:
+			isPending = true
+		case status.IsLoggingIn && c.hasStalledLogin.Load(): // No client may be held for one that is not authenticated.
+			r.Busy++
 		case status.BusyFor > 0:
 			r.Busy, status.Obstacle = r.Busy+1, session.BusyObstacle
 			if status.BusyFor < transactionLimit {

@@ -38,6 +38,8 @@ type movableConn struct {
 	session       *session.Session
 	credential    *login.Credential
 	assigned      *assignment
+
+	hasStalledLogin atomic.Bool // The login has waited for the client for loginWait.
 }
 
 // countingConn counts a client's bytes.
@@ -55,6 +57,22 @@ func (c countingConn) Read(p []byte) (int, error) {
 func (c countingConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
 	c.written.Add(uint64(n))
+	return n, err
+}
+
+// timedConn calls onExpiry when its reads have together taken the time that is left.
+type timedConn struct {
+	net.Conn
+	left     time.Duration
+	onExpiry func()
+}
+
+func (c *timedConn) Read(p []byte) (int, error) {
+	began := time.Now()
+	timer := time.AfterFunc(c.left, c.onExpiry)
+	n, err := c.Conn.Read(p)
+	timer.Stop()
+	c.left -= time.Since(began)
 	return n, err
 }
 
@@ -275,7 +293,7 @@ func (c *movableConn) logIn(server *login.Server) (err error) {
 	_ = server.SetDeadline(time.Time{})
 	setDeadline(c.ctx, c.client, time.Time{})
 	defer context.AfterFunc(ctx, func() { _, _ = c.client.SetDeadline(expiredDeadline), server.Close() })()
-	client := login.Client{Conn: c.stream}
+	client := login.Client{Conn: &timedConn{c.stream, loginWait, func() { c.hasStalledLogin.Store(true) }}}
 	client.FindVerifier = func(salt string, matchesProof func(login.Verifier) bool) (login.Verifier, error) {
 		request := VerifierRequest{Node: c.assigned.Node, Role: []byte(c.startup.user), Salt: salt}
 		return c.l.verifiers.find(ctx, c.l.moveSource, request, matchesProof)
