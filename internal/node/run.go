@@ -211,9 +211,10 @@ func (n *node) handleSignals(
 func (n *node) newHandover() *handover.Handover {
 	h := &handover.Handover{
 		Env: n.Env, PG: n.pg, AnnounceLeaving: n.member.AnnounceLeaving, RefuseReaders: n.member.RefuseReaders,
+		CountProxySessions: func() int { return 0 },
 	}
 	if n.proxy != nil {
-		h.DrainProxy = n.proxy.Drain
+		h.DrainProxy, h.CountProxySessions = n.proxy.Drain, n.proxy.CountSessions
 	}
 	return h
 }

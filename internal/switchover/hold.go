@@ -127,7 +127,8 @@ func (pl Planner) closeIdleBackends(ctx context.Context, s *fsm.State, g fsm.Gro
 }
 
 // repeatWhileAdvancing sends a request until the proxies have finished its work, or make too little progress. It
-// returns the nodes that have answered.
+// returns the nodes that have answered. A stopping node has time for only one request, because its
+// stop.handover_timeout runs meanwhile.
 func (pl Planner) repeatWhileAdvancing(
 	ctx context.Context, g fsm.Group, nodes []fsm.Node, request proxy.HoldRequest,
 ) []fsm.Node {
@@ -137,7 +138,7 @@ func (pl Planner) repeatWhileAdvancing(
 		isCounted := result.Unfinished > 0 // A proxy of release 0.3.0 does not count.
 		isStalled := isCounted && before-result.Unfinished < minPreparations
 		isLimited := g.Op.Force || !isCounted
-		if !result.HasUnread || isStalled || isLimited && sent >= maxHastyRequests {
+		if !result.HasUnread || isStalled || isLimited && sent >= maxHastyRequests || g.Op.ReplacesFailingPrimary() {
 			return nodes
 		}
 		before = result.Unfinished

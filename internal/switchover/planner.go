@@ -63,7 +63,7 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 // shortenShutdown does in advance what the primary's shutdown would do while clients wait. It follows the checks,
 // because a refusal would make it useless.
 func (pl Planner) shortenShutdown(ctx context.Context, s *fsm.State, g fsm.Group, to fsm.NodeID) error {
-	if g.Op.Kind == fsm.Switchover && !g.Op.ReplacesFailingPrimary() {
+	if g.Op.Kind == fsm.Switchover {
 		pl.closeIdleBackends(ctx, s, g, to)
 	}
 	pl.padWAL(ctx, s.Nodes[g.Lease.Holder], s.Nodes[to])
@@ -124,11 +124,13 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 		AwaitReadersLeft(ctx, pl.Env, g.Lease.Holder)
 	}
 	began := time.Now()
-	if g.Op.ReplacesFailingPrimary() {
-		return to, pl.prepareServers(ctx, s, g, to)
+	if !g.Op.FromUnhealthy {
+		pl.prepareSessions(ctx, s, g, to)
 	}
-	pl.prepareSessions(ctx, s, g, to) // The checkpoints come last, because clients keep dirtying buffers.
-	err = pl.prepareServers(ctx, s, g, to)
+	err = pl.prepareServers(ctx, s, g, to) // The checkpoints come last, because clients keep dirtying buffers.
+	if g.Op.ReplacesFailingPrimary() {
+		return to, err
+	}
 	if err == nil && time.Since(began) > maxPreparationAge {
 		s = pl.Env.State()
 		pl.prepareSessions(ctx, s, g, to)

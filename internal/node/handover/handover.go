@@ -32,6 +32,8 @@ type Handover struct {
 	RefuseReaders func()
 	// DrainProxy closes the ports of this node's proxy, and waits until its sessions have ended. It may be nil.
 	DrainProxy func(context.Context)
+	// CountProxySessions returns the number of those sessions. It must not block.
+	CountProxySessions func() int
 
 	slotCopySteps atomic.Int64
 }
@@ -47,6 +49,9 @@ const (
 	// retryDelay is the time between two switchovers of a stopping primary. Clients and the switchovers of other groups
 	// proceed meanwhile.
 	retryDelay = 2 * time.Second
+	// The drain of the clients advances whenever the proxy has drainStep sessions fewer. That extends it by at most
+	// maxDrainExtension, because any role can end its sessions slowly.
+	drainStep, maxDrainExtension = 20, 45 * time.Second
 )
 
 // Run hands over this node's role before the node stops. On a primary, it requests a switchover. A server that remains
@@ -72,7 +77,7 @@ func (h *Handover) Run(ctx context.Context) {
 }
 
 // DrainClients lets the open transactions of this node's proxy and of its server finish, for up to pause_lock_timeout
-// after the proxies have stopped admitting new ones.
+// after the proxies have stopped admitting new ones. Hundreds of sessions get more time for their handoffs.
 func (h *Handover) DrainClients(ctx context.Context) {
 	e := h.Env
 	isPrimary := e.IsPrimary(e.State())
@@ -81,15 +86,11 @@ func (h *Handover) DrainClients(ctx context.Context) {
 	}
 	limit := switchover.GetDrainLimit(e.State())
 	e.Log.Info("waiting for the transactions of the node's clients", "limit", fsm.FormatDuration(limit))
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
 	ctx, stopWatching := poll.While(ctx, func() bool { // A primary needs the rest of its lease for a clean shutdown.
 		return !isPrimary || e.Consensus.Status().LastContact < requestTimeout
 	})
 	defer stopWatching()
-	drained := make(chan struct{})
-	go func() { // A hung disk can block this beyond the end of ctx.
-		defer close(drained)
+	err := h.awaitDrain(ctx, limit, func(ctx context.Context) {
 		if h.DrainProxy != nil {
 			h.DrainProxy(ctx)
 		}
@@ -100,14 +101,29 @@ func (h *Handover) DrainClients(ctx context.Context) {
 			isInUse, err := h.PG.Server.HasActiveClients(ctx)
 			return !isInUse, err
 		})
-	}()
-	select {
-	case <-drained:
-	case <-ctx.Done():
-	}
-	if ctx.Err() != nil {
+	})
+	if err != nil {
 		e.Log.Warn("shutting down although clients may still be in a transaction")
 	}
+}
+
+// awaitDrain runs drain, and gives up once too few sessions have left the proxy for the duration limit.
+func (h *Handover) awaitDrain(ctx context.Context, limit time.Duration, drain func(context.Context)) error {
+	ctx, cancel := context.WithTimeout(ctx, limit+maxDrainExtension)
+	defer cancel()
+	countSteps := func() int { return h.CountProxySessions() / drainStep }
+	return poll.WhileAdvancing(ctx, limit, countSteps, func(ctx context.Context) error {
+		drained := make(chan struct{})
+		go func() { // A hung disk can block this beyond the end of ctx.
+			defer close(drained)
+			drain(ctx)
+		}()
+		select {
+		case <-drained:
+		case <-ctx.Done():
+		}
+		return ctx.Err()
+	})
 }
 
 // trySwitchover reports whether this node was a primary, and has switched over.

@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/local/env"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 )
 
@@ -65,4 +66,27 @@ func TestStandbysDoNotExcuseStalledCheckpoint(t *testing.T) {
 	require.Equal(t, selectProgress(stalled, 1, 1), selectProgress(stalled, 2, 2))
 	require.NotEqual(t, selectProgress(none, 1, 1), selectProgress(none, 2, 1))
 	require.NotEqual(t, selectProgress(none, 1, 1), selectProgress(none, 1, 2))
+}
+
+func TestDrainLastsWhileSessionsLeaveQuickly(t *testing.T) {
+	const limit = 7 * time.Second
+	for name, c := range map[string]struct {
+		sessions  int
+		interval  time.Duration // between two sessions that leave
+		isDrained bool
+	}{
+		"many handoffs":           {sessions: 1000, interval: 30 * time.Millisecond, isDrained: true},
+		"a long transaction":      {sessions: 1, interval: 2 * limit},
+		"sessions end one by one": {sessions: drainStep, interval: time.Second},
+		"handoffs without an end": {sessions: 10_000, interval: 30 * time.Millisecond},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			h := Handover{CountProxySessions: func() int { return c.sessions - int(time.Since(began)/c.interval) }}
+			err := h.awaitDrain(t.Context(), limit, func(ctx context.Context) {
+				poll.Sleep(ctx, time.Duration(c.sessions)*c.interval)
+			})
+			require.Equal(t, c.isDrained, err == nil, name)
+		})
+	}
 }

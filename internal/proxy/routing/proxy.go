@@ -116,6 +116,14 @@ func (p *Proxy) Stats() []proxy.ListenerStats {
 	return all
 }
 
+// CountSessions returns the last known number of sessions on all ports. It does not block.
+func (p *Proxy) CountSessions() (count int) {
+	for _, port := range p.Supervisor.Stats() {
+		count += port.Active
+	}
+	return count
+}
+
 // OnStateChange makes the proxy recompute the servers that it routes to. It does not block.
 func (p *Proxy) OnStateChange() { p.targets.onStateChange() }
 
