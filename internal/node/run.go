@@ -211,10 +211,9 @@ func (n *node) handleSignals(
 func (n *node) newHandover() *handover.Handover {
 	h := &handover.Handover{
 		Env: n.Env, PG: n.pg, AnnounceLeaving: n.member.AnnounceLeaving, RefuseReaders: n.member.RefuseReaders,
-		CountProxySessions: func() int { return 0 },
 	}
 	if n.proxy != nil {
-		h.DrainProxy, h.CountProxySessions = n.proxy.Drain, n.proxy.CountSessions
+		h.Proxy = n.proxy
 	}
 	return h
 }

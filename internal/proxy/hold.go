@@ -17,8 +17,11 @@ import (
 const (
 	// transactionWait is how long one Park request waits for open transactions.
 	transactionWait = 250 * time.Millisecond
-	// loginWait is how long one Park request waits for a login. A slower one counts as an open transaction.
-	loginWait = time.Second
+	// loginStallLimit is how long a client may take for its part of a login before a hold ignores it. Such a client is
+	// not authenticated, so it must not delay anything.
+	loginStallLimit = time.Second
+	// loginWait is how long one Park request waits for a login. One that the server delays then counts as busy.
+	loginWait = loginStallLimit + transactionWait
 	// probeTimeout is how long the proxy waits for its own queries, which take longer with more sessions.
 	probeTimeout = 5 * time.Second
 	holdInterval = time.Millisecond
@@ -218,7 +221,8 @@ func (all *holds) listSessions(key targetKey) []*movableConn {
 func (all *holds) countLongBusy(key targetKey) (count int) {
 	for _, c := range all.listSessions(key) {
 		status := c.session.Status()
-		if status.BusyFor > transactionWait && (!status.IsLoggingIn || status.BusyFor >= loginWait) {
+		isSlowLogin := status.BusyFor >= loginWait && !c.isStallingLogin.Load()
+		if status.BusyFor > transactionWait && (!status.IsLoggingIn || isSlowLogin) {
 			count++
 		}
 	}
@@ -232,13 +236,14 @@ func listUnparked(sessions []*movableConn, transactionLimit time.Duration) (r Ho
 		switch {
 		case status.Obstacle == session.LockObstacle: // The lock may be gone at the next attempt.
 			r.Busy++
-		case !status.IsHeld || status.Phase == session.Parked:
+		case !status.IsHeld || status.Phase == session.Parked || c.isStallingLogin.Load():
 		case status.IsLoggingIn && status.BusyFor < loginWait:
 			isPending = true
-		case status.IsLoggingIn && c.hasStalledLogin.Load(): // No client may be held for one that is not authenticated.
-			r.Busy++
 		case status.BusyFor > 0:
-			r.Busy, status.Obstacle = r.Busy+1, session.BusyObstacle
+			r.Busy++
+			if !status.IsLoggingIn { // The names in a startup packet are not verified yet.
+				status.Obstacle = session.BusyObstacle
+			}
 			if status.BusyFor < transactionLimit {
 				r.Finishing++
 			}

@@ -39,7 +39,7 @@ type movableConn struct {
 	credential    *login.Credential
 	assigned      *assignment
 
-	hasStalledLogin atomic.Bool // The login has waited for the client for loginWait.
+	isStallingLogin atomic.Bool // The login waits for the client, which has used up loginStallLimit.
 }
 
 // countingConn counts a client's bytes.
@@ -60,18 +60,24 @@ func (c countingConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// timedConn calls onExpiry when its reads have together taken the time that is left.
+// timedConn has a limit for the time that all its reads take together.
 type timedConn struct {
 	net.Conn
-	left     time.Duration
-	onExpiry func()
+	left      time.Duration
+	isOverdue *atomic.Bool // set while a read waits beyond the limit
 }
 
 func (c *timedConn) Read(p []byte) (int, error) {
-	began := time.Now()
-	timer := time.AfterFunc(c.left, c.onExpiry)
+	began, expired := time.Now(), make(chan struct{})
+	timer := time.AfterFunc(c.left, func() {
+		c.isOverdue.Store(true)
+		close(expired)
+	})
 	n, err := c.Conn.Read(p)
-	timer.Stop()
+	if !timer.Stop() {
+		<-expired
+		c.isOverdue.Store(false)
+	}
 	c.left -= time.Since(began)
 	return n, err
 }
@@ -293,7 +299,7 @@ func (c *movableConn) logIn(server *login.Server) (err error) {
 	_ = server.SetDeadline(time.Time{})
 	setDeadline(c.ctx, c.client, time.Time{})
 	defer context.AfterFunc(ctx, func() { _, _ = c.client.SetDeadline(expiredDeadline), server.Close() })()
-	client := login.Client{Conn: &timedConn{c.stream, loginWait, func() { c.hasStalledLogin.Store(true) }}}
+	client := login.Client{Conn: &timedConn{c.stream, loginStallLimit, &c.isStallingLogin}}
 	client.FindVerifier = func(salt string, matchesProof func(login.Verifier) bool) (login.Verifier, error) {
 		request := VerifierRequest{Node: c.assigned.Node, Role: []byte(c.startup.user), Salt: salt}
 		return c.l.verifiers.find(ctx, c.l.moveSource, request, matchesProof)

@@ -67,10 +67,6 @@ func (l *moveLab) parkAndDrain() HoldResult {
 	return result
 }
 
-func (l *moveLab) awaitSlowSession() {
-	l.server.Eventually("a session counts as busy", func(context.Context) bool { return l.hold(CountBusy).Busy == 1 })
-}
-
 func TestPauseWaitsForALoginThatTheServerDelays(t *testing.T) {
 	l := startMoveLab(t, "")
 	l.runAsSuperuser("CREATE DATABASE other")
@@ -84,7 +80,8 @@ func TestPauseWaitsForALoginThatTheServerDelays(t *testing.T) {
 			answer <- l.query(conn, "SELECT 1")
 		}
 	}()
-	l.awaitSlowSession()
+	l.server.Eventually("the login counts as busy", func(context.Context) bool { return l.hold(CountBusy).Busy == 1 })
+	require.Empty(t, l.hold(Inspect).Unmovable)
 	require.Equal(t, 1, l.parkAndDrain().Finishing)
 	l.query(renaming, "ROLLBACK")
 	l.server.Eventually("the session is parked", func(context.Context) bool { return l.hold(Park).Busy == 0 })
@@ -92,12 +89,11 @@ func TestPauseWaitsForALoginThatTheServerDelays(t *testing.T) {
 	require.Equal(t, "1", <-answer)
 }
 
-func TestNoClientIsHeldForALoginThatItsClientStalls(t *testing.T) {
+func TestPauseIgnoresALoginThatItsClientStalls(t *testing.T) {
 	l := startMoveLab(t, "")
-	l.stallLogin()
-	l.awaitSlowSession()
-	l.server.Eventually("the login counts as stalled", func(context.Context) bool {
-		result := l.parkAndDrain()
-		return result.Busy == 1 && result.Finishing == 0
-	})
+	_, err := l.stallLogin().Read(make([]byte, 1))
+	require.NoError(t, err)
+	l.server.Eventually("the pause can begin", func(context.Context) bool { return l.parkAndDrain().Busy == 0 })
+	l.hold(Release)
+	require.Zero(t, l.hold(CountBusy).Busy)
 }

@@ -127,8 +127,7 @@ func (pl Planner) closeIdleBackends(ctx context.Context, s *fsm.State, g fsm.Gro
 }
 
 // repeatWhileAdvancing sends a request until the proxies have finished its work, or make too little progress. It
-// returns the nodes that have answered. A stopping node has time for only one request, because its
-// stop.handover_timeout runs meanwhile.
+// returns the nodes that have answered. For a stopping node, which systemd waits for, it does not repeat the request.
 func (pl Planner) repeatWhileAdvancing(
 	ctx context.Context, g fsm.Group, nodes []fsm.Node, request proxy.HoldRequest,
 ) []fsm.Node {
@@ -138,7 +137,8 @@ func (pl Planner) repeatWhileAdvancing(
 		isCounted := result.Unfinished > 0 // A proxy of release 0.3.0 does not count.
 		isStalled := isCounted && before-result.Unfinished < minPreparations
 		isLimited := g.Op.Force || !isCounted
-		if !result.HasUnread || isStalled || isLimited && sent >= maxHastyRequests || g.Op.ReplacesFailingPrimary() {
+		isTimeOver := isLimited && sent >= maxHastyRequests || g.Op.By.Kind == fsm.AuthorNodeStop
+		if !result.HasUnread || isStalled || isTimeOver {
 			return nodes
 		}
 		before = result.Unfinished

@@ -30,12 +30,19 @@ type Handover struct {
 	AnnounceLeaving func()
 	// RefuseReaders asks all proxies to take their sessions away from this node's standby.
 	RefuseReaders func()
-	// DrainProxy closes the ports of this node's proxy, and waits until its sessions have ended. It may be nil.
-	DrainProxy func(context.Context)
-	// CountProxySessions returns the number of those sessions. It must not block.
-	CountProxySessions func() int
+	// Proxy is nil on a node without one.
+	Proxy Proxy
 
 	slotCopySteps atomic.Int64
+}
+
+// Proxy is the node's proxy. Its counts do not block.
+type Proxy interface {
+	// Drain closes the ports, and waits until the sessions have ended.
+	Drain(context.Context)
+	CountSessions() int
+	// CountPreparations grows with each step in which a switchover prepares the sessions.
+	CountPreparations() int64
 }
 
 const (
@@ -49,16 +56,16 @@ const (
 	// retryDelay is the time between two switchovers of a stopping primary. Clients and the switchovers of other groups
 	// proceed meanwhile.
 	retryDelay = 2 * time.Second
-	// The drain of the clients advances whenever the proxy has drainStep sessions fewer. That extends it by at most
-	// maxDrainExtension, because any role can end its sessions slowly.
-	drainStep, maxDrainExtension = 20, 45 * time.Second
+	// The drain's time limit begins again whenever the number of the proxy's sessions passes a multiple of drainStep.
+	// That extends the drain by at most maxDrainExtension, because any role can end its sessions slowly.
+	drainStep, maxDrainExtension = 20, 20 * time.Second
 )
 
 // Run hands over this node's role before the node stops. On a primary, it requests a switchover. A server that remains
 // then writes its dirty pages while it still serves. Next, the clients get time to finish their transactions. A standby
 // finally has itself removed from the synchronous standbys, so that no commit waits for it. A step that fails is logged
-// and skipped, because the stop loses no data either way. Run returns early if ctx ends, or after
-// stop.handover_timeout without progress.
+// and skipped, because the stop loses no data either way. Run returns early if ctx ends. The switchover
+// and the checkpoint each end after stop.handover_timeout without progress.
 func (h *Handover) Run(ctx context.Context) {
 	e := h.Env
 	if h.PG != nil && e.Config.Stop.HandoverTimeout > 0 && !h.trySwitchover(ctx) {
@@ -91,8 +98,8 @@ func (h *Handover) DrainClients(ctx context.Context) {
 	})
 	defer stopWatching()
 	err := h.awaitDrain(ctx, limit, func(ctx context.Context) {
-		if h.DrainProxy != nil {
-			h.DrainProxy(ctx)
+		if h.Proxy != nil {
+			h.Proxy.Drain(ctx)
 		}
 		if !isPrimary {
 			switchover.AwaitReadersLeft(ctx, e, e.Self.NodeID)
@@ -111,7 +118,12 @@ func (h *Handover) DrainClients(ctx context.Context) {
 func (h *Handover) awaitDrain(ctx context.Context, limit time.Duration, drain func(context.Context)) error {
 	ctx, cancel := context.WithTimeout(ctx, limit+maxDrainExtension)
 	defer cancel()
-	countSteps := func() int { return h.CountProxySessions() / drainStep }
+	countSteps := func() int {
+		if h.Proxy == nil {
+			return 0
+		}
+		return h.Proxy.CountSessions() / drainStep
+	}
 	return poll.WhileAdvancing(ctx, limit, countSteps, func(ctx context.Context) error {
 		drained := make(chan struct{})
 		go func() { // A hung disk can block this beyond the end of ctx.
@@ -163,25 +175,29 @@ func (h *Handover) whileAdvancing(ctx context.Context, work func(context.Context
 
 // Progress changes while the stop of a node advances.
 type Progress struct {
-	Checkpoint    pgmanager.CheckpointProgress
-	Replayed      int64 // the bytes that a switchover's lagging candidate has replayed
-	SlotCopySteps int64 // grows while a standby advances with its copies of logical slots
+	Checkpoint pgmanager.CheckpointProgress
+	Replayed   int64 // the bytes that a switchover's lagging candidate has replayed
+	Steps      int64 // grows while a standby advances with its copies of logical slots, or sessions are prepared
 }
 
 // ReadProgress returns the progress of the handover, or of the shutdown that follows. It accesses no disk.
 func (h *Handover) ReadProgress() Progress {
 	candidate, _ := ops.FindLaggingCandidate(h.Env.State(), h.Env.Group())
-	return selectProgress(h.PG.Checkpointer.ReadProgress(), candidate.Report.Replayed, h.slotCopySteps.Load())
+	steps := h.slotCopySteps.Load()
+	if h.Proxy != nil {
+		steps += h.Proxy.CountPreparations()
+	}
+	return selectProgress(h.PG.Checkpointer.ReadProgress(), candidate.Report.Replayed, steps)
 }
 
 // selectProgress returns the signs of the work that the handover waits for. No standby's progress excuses this node's
 // checkpoint. Otherwise every possible candidate counts, because only the Raft leader knows its choice. That excuses
 // no other standby: the leader ends the switchover when its candidate stands still.
-func selectProgress(checkpoint pgmanager.CheckpointProgress, replayed, slotCopySteps int64) Progress {
+func selectProgress(checkpoint pgmanager.CheckpointProgress, replayed, steps int64) Progress {
 	if checkpoint.IsAwaited {
 		return Progress{Checkpoint: checkpoint}
 	}
-	return Progress{Replayed: replayed, SlotCopySteps: slotCopySteps}
+	return Progress{Replayed: replayed, Steps: steps}
 }
 
 // warnOfUnloggedTables logs the unlogged tables, which will be empty after a switchover.

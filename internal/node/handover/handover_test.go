@@ -68,21 +68,30 @@ func TestStandbysDoNotExcuseStalledCheckpoint(t *testing.T) {
 	require.NotEqual(t, selectProgress(none, 1, 1), selectProgress(none, 1, 2))
 }
 
+// leavingSessions is a proxy that loses one session in each interval.
+type leavingSessions struct {
+	Proxy
+	began    time.Time
+	sessions int
+	interval time.Duration
+}
+
+func (p leavingSessions) CountSessions() int { return p.sessions - int(time.Since(p.began)/p.interval) }
+
 func TestDrainLastsWhileSessionsLeaveQuickly(t *testing.T) {
 	const limit = 7 * time.Second
 	for name, c := range map[string]struct {
 		sessions  int
-		interval  time.Duration // between two sessions that leave
+		interval  time.Duration
 		isDrained bool
 	}{
-		"many handoffs":           {sessions: 1000, interval: 30 * time.Millisecond, isDrained: true},
+		"many handoffs":           {sessions: 1000, interval: 20 * time.Millisecond, isDrained: true},
 		"a long transaction":      {sessions: 1, interval: 2 * limit},
 		"sessions end one by one": {sessions: drainStep, interval: time.Second},
 		"handoffs without an end": {sessions: 10_000, interval: 30 * time.Millisecond},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			began := time.Now()
-			h := Handover{CountProxySessions: func() int { return c.sessions - int(time.Since(began)/c.interval) }}
+			h := Handover{Proxy: leavingSessions{began: time.Now(), sessions: c.sessions, interval: c.interval}}
 			err := h.awaitDrain(t.Context(), limit, func(ctx context.Context) {
 				poll.Sleep(ctx, time.Duration(c.sessions)*c.interval)
 			})

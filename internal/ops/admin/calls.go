@@ -130,7 +130,7 @@ var LocalParameters = rpc.Declare(rpc.Call[rpc.None, fsm.Parameters]{
 // DrainClients is the RPC that makes a node do for its clients what it does before a stop. The node then serves none
 // until its next start.
 var DrainClients = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
-	Name: "drain_clients", Timeout: longTimeout,
+	Name: "drain_clients", Timeout: time.Minute,
 	Purpose: "move a node's clients away before its removal", Allowed: rpc.AdminLevel,
 })
 

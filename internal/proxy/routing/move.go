@@ -107,6 +107,9 @@ func HandleCalls(
 			r.Group)) {
 			return proxy.HoldResult{}, errors.New("the request must name an operation, and only a member as candidate")
 		}
+		if r.Action == proxy.OpenSpares {
+			p.preparations.Add(1)
+		}
 		if r.Group == fsm.NoGroup {
 			return p.holdAllGroups(ctx, s, r)
 		}

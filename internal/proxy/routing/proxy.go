@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 
@@ -28,6 +29,7 @@ type Proxy struct {
 	drainRequest poll.Signal
 	unsupervised chan struct{} // closed when an exiting process is no longer replaced
 	refusals     sync.Map      // maps a proxy.Kind to the error for which its port refuses clients, or to nil
+	preparations atomic.Int64
 }
 
 // Open takes over or starts the proxy process, which gets its routes after Start. It returns nil if there is no such
@@ -123,6 +125,9 @@ func (p *Proxy) CountSessions() (count int) {
 	}
 	return count
 }
+
+// CountPreparations returns how often the proxy has been asked to prepare its sessions for a switchover or restart.
+func (p *Proxy) CountPreparations() int64 { return p.preparations.Load() }
 
 // OnStateChange makes the proxy recompute the servers that it routes to. It does not block.
 func (p *Proxy) OnStateChange() { p.targets.onStateChange() }
