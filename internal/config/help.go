@@ -167,9 +167,9 @@ var helpTexts = map[string]string{
 	"hooks.timeout": "Maximum run time of a hook. A hook that runs longer is killed and counts as failed.",
 
 	"stop.handover_timeout": "When a primary's node is stopped, how long it first tries to switch over to a " +
-		"standby, which shortens the outage. The time in which a checkpoint advances does not count. 0 disables " +
-		"the switchover. After the timeout, or if no standby is eligible, PostgreSQL is stopped and the lease is " +
-		"released.",
+		"standby, which shortens the outage. The time in which a checkpoint or the preparation of sessions advances " +
+		"does not count. 0 disables the switchover. After the timeout, or if no standby is eligible, PostgreSQL is " +
+		"stopped and the lease is released.",
 }
 
 // derivedDefaults describes, by dotted path, the defaults that depend on other keys or on the host.

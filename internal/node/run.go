@@ -224,8 +224,11 @@ func (n *node) extendStopTimeout(readProgress func() handover.Progress) {
 	var last handover.Progress
 	for range time.Tick(5 * time.Second) {
 		if now := readProgress(); now != last {
-			written := max(last.Checkpoint.Written, now.Checkpoint.Written) // It is 0 once the checkpoint has ended.
-			status := "shutting down; a checkpoint has written " + progress.Size(written)
+			status := "shutting down; the switchover is being prepared"
+			if now.Checkpoint != last.Checkpoint { // Written is 0 once the checkpoint has ended.
+				written := max(last.Checkpoint.Written, now.Checkpoint.Written)
+				status = "shutting down; a checkpoint has written " + progress.Size(written)
+			}
 			n.systemd.ExtendTimeout(status)
 			n.Env.Log.Info("the node is stopping", "status", status)
 			last = now

@@ -16,7 +16,7 @@ func (n *node) stopPostgres() error {
 }
 
 // stopStallLimit is for how long the stop of PostgreSQL may make no progress. TimeoutStopSec in the systemd unit is
-// longer than this limit, stop.handover_timeout and the drain of the clients together.
+// longer than this limit, the drain of the clients and the default of stop.handover_timeout together.
 const stopStallLimit = 90 * time.Second
 
 func (n *node) stopServer(ctx context.Context) error {

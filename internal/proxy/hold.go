@@ -221,7 +221,7 @@ func (all *holds) listSessions(key targetKey) []*movableConn {
 func (all *holds) countLongBusy(key targetKey) (count int) {
 	for _, c := range all.listSessions(key) {
 		status := c.session.Status()
-		isSlowLogin := status.BusyFor >= loginWait && !c.isStallingLogin.Load()
+		isSlowLogin := status.BusyFor >= loginWait && !c.hasStalledLogin.Load()
 		if status.BusyFor > transactionWait && (!status.IsLoggingIn || isSlowLogin) {
 			count++
 		}
@@ -236,7 +236,7 @@ func listUnparked(sessions []*movableConn, transactionLimit time.Duration) (r Ho
 		switch {
 		case status.Obstacle == session.LockObstacle: // The lock may be gone at the next attempt.
 			r.Busy++
-		case !status.IsHeld || status.Phase == session.Parked || c.isStallingLogin.Load():
+		case !status.IsHeld || status.Phase == session.Parked || status.IsLoggingIn && c.hasStalledLogin.Load():
 		case status.IsLoggingIn && status.BusyFor < loginWait:
 			isPending = true
 		case status.BusyFor > 0:

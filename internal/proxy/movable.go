@@ -39,7 +39,7 @@ type movableConn struct {
 	credential    *login.Credential
 	assigned      *assignment
 
-	isStallingLogin atomic.Bool // The login waits for the client, which has used up loginStallLimit.
+	hasStalledLogin atomic.Bool // The client has used up loginStallLimit.
 }
 
 // countingConn counts a client's bytes.
@@ -60,24 +60,17 @@ func (c countingConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// timedConn has a limit for the time that all its reads take together.
+// timedConn sets a flag when its reads have together taken the time that is left.
 type timedConn struct {
 	net.Conn
 	left      time.Duration
-	isOverdue *atomic.Bool // set while a read waits beyond the limit
+	isOverdue *atomic.Bool
 }
 
 func (c *timedConn) Read(p []byte) (int, error) {
-	began, expired := time.Now(), make(chan struct{})
-	timer := time.AfterFunc(c.left, func() {
-		c.isOverdue.Store(true)
-		close(expired)
-	})
+	began := time.Now()
+	defer time.AfterFunc(c.left, func() { c.isOverdue.Store(true) }).Stop()
 	n, err := c.Conn.Read(p)
-	if !timer.Stop() {
-		<-expired
-		c.isOverdue.Store(false)
-	}
 	c.left -= time.Since(began)
 	return n, err
 }
@@ -299,7 +292,7 @@ func (c *movableConn) logIn(server *login.Server) (err error) {
 	_ = server.SetDeadline(time.Time{})
 	setDeadline(c.ctx, c.client, time.Time{})
 	defer context.AfterFunc(ctx, func() { _, _ = c.client.SetDeadline(expiredDeadline), server.Close() })()
-	client := login.Client{Conn: &timedConn{c.stream, loginStallLimit, &c.isStallingLogin}}
+	client := login.Client{Conn: &timedConn{c.stream, loginStallLimit, &c.hasStalledLogin}}
 	client.FindVerifier = func(salt string, matchesProof func(login.Verifier) bool) (login.Verifier, error) {
 		request := VerifierRequest{Node: c.assigned.Node, Role: []byte(c.startup.user), Salt: salt}
 		return c.l.verifiers.find(ctx, c.l.moveSource, request, matchesProof)

@@ -127,7 +127,7 @@ func (pl Planner) closeIdleBackends(ctx context.Context, s *fsm.State, g fsm.Gro
 }
 
 // repeatWhileAdvancing sends a request until the proxies have finished its work, or make too little progress. It
-// returns the nodes that have answered. For a stopping node, which systemd waits for, it does not repeat the request.
+// returns the nodes that have answered.
 func (pl Planner) repeatWhileAdvancing(
 	ctx context.Context, g fsm.Group, nodes []fsm.Node, request proxy.HoldRequest,
 ) []fsm.Node {
@@ -137,8 +137,7 @@ func (pl Planner) repeatWhileAdvancing(
 		isCounted := result.Unfinished > 0 // A proxy of release 0.3.0 does not count.
 		isStalled := isCounted && before-result.Unfinished < minPreparations
 		isLimited := g.Op.Force || !isCounted
-		isTimeOver := isLimited && sent >= maxHastyRequests || g.Op.By.Kind == fsm.AuthorNodeStop
-		if !result.HasUnread || isStalled || isTimeOver {
+		if !result.HasUnread || isStalled || isLimited && sent >= maxHastyRequests {
 			return nodes
 		}
 		before = result.Unfinished

@@ -21,21 +21,19 @@ func TestSessionsArePreparedWhileThatAdvances(t *testing.T) {
 	for _, c := range []struct {
 		perRequest, requests   int
 		isForced, isOldRelease bool
-		by                     fsm.AuthorKind
 	}{
 		{perRequest: sessions, requests: 1},
 		{perRequest: 100, requests: 10},
 		{perRequest: minPreparations - 1, requests: 2},
 		{perRequest: 0, requests: 2},
 		{perRequest: minPreparations, requests: maxHastyRequests, isForced: true},
-		{perRequest: 100, requests: 1, by: fsm.AuthorNodeStop},
 		{perRequest: sessions / 2, requests: 2, isOldRelease: true},
 		{perRequest: 0, requests: maxHastyRequests, isOldRelease: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := viewtest.State()
 			g := s.Groups[0]
-			g.Op = &fsm.Operation{Kind: fsm.Switchover, Force: c.isForced, By: fsm.Author{Kind: c.by}}
+			g.Op = &fsm.Operation{Kind: fsm.Switchover, Force: c.isForced}
 			self := s.Nodes[g.Lease.Holder]
 			self.Proxy = fsm.Proxy{RoutesToCoordinator: true, MovesSessions: true}
 			s.Nodes[self.ID] = self

@@ -131,6 +131,7 @@ func TestProxyMovesSessionsDespiteFaults(t *testing.T) {
 	run("leader dies in the hold", checkLeaderDiesInHold)
 	run("no key in logs", checkNoKeyIsLogged)
 	all.stopAndCheck(c)
+	c.Run("login before the pause of a stopping primary", func(t *testing.T) { checkStopPreparesSessions(t, c) })
 	c.Run("proxy frozen", func(t *testing.T) { checkFrozenProxyIsReplaced(t, c) })
 	c.Run("proxy killed", func(t *testing.T) {
 		for _, n := range c.Nodes {
@@ -307,6 +308,28 @@ func checkLoginPrecedesShutdown(t *testing.T, c *cluster.Cluster) {
 	if err != nil || !isEarlier {
 		t.Errorf("the session's backend is younger than the restarted former primary: %v", err)
 	}
+}
+
+// checkStopPreparesSessions delays the pause with an open transaction.
+func checkStopPreparesSessions(t *testing.T, c *cluster.Cluster) {
+	c.WaitHealthy()
+	former := c.WaitPrimary(0)
+	standbys := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *cluster.Node) bool { return n == former })
+	conn := openShopSession(t, standbys[0], "BEGIN")
+	former.Signal(cluster.Agent, syscall.SIGINT)
+	c.Eventually("the session has logged in to the candidate", func() error {
+		for _, n := range standbys {
+			if query[int](t, n, "SELECT count(*) FROM pg_stat_activity WHERE usename = 'shop'") > 0 {
+				return nil
+			}
+		}
+		return errNotYet
+	})
+	wantSQLState(t, conn, "COMMIT", "")
+	require.Zero(t, former.WaitExit())
+	wantSQLState(t, conn, "SELECT 1", "")
+	former.Start()
+	c.WaitHealthy()
 }
 
 func checkLongTransactionEnds(t *testing.T, c *cluster.Cluster) {
