@@ -5,11 +5,13 @@ $worker = pcntl_fork() === 0 ? 1 : 0;
 while (true) {
     $failure = "failed";
     try {
-        $conn = new PDO($argv[1]);
+        $timeout = (int) file_get_contents("timeout");
+        // A longer timeout also replaces PDO's 30 s for connecting, as the guide advises for a major upgrade.
+        $conn = new PDO($argv[1], options: [PDO::ATTR_TIMEOUT => max(30, $timeout)]);
         $conn->beginTransaction();
         $failure = "aborted";
         // PDO itself has only a timeout for connecting.
-        $conn->exec("SET LOCAL statement_timeout = " . 1000 * (int) file_get_contents("timeout"));
+        $conn->exec("SET LOCAL statement_timeout = " . 1000 * $timeout);
         $id = $conn->query("INSERT INTO commits DEFAULT VALUES RETURNING id")->fetchColumn();
         usleep(100_000);
         $conn->commit();
