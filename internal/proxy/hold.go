@@ -17,11 +17,11 @@ import (
 const (
 	// transactionWait is how long one Park request waits for open transactions.
 	transactionWait = 250 * time.Millisecond
-	// loginStallLimit is how long a client may take for its part of a login before a hold ignores it. Such a client is
-	// not authenticated, so it must not delay anything.
-	loginStallLimit = time.Second
-	// loginWait is how long one Park request waits for a login. One that the server delays then counts as busy.
-	loginWait = loginStallLimit + transactionWait
+	// loginStallLimit is how long a client may take for its part of a login before a hold ignores it. The client is not
+	// authenticated yet, but an overloaded host can need more than a second for SCRAM.
+	loginStallLimit = 3 * time.Second
+	// loginWait is how long one Park request waits for a login. A slower one counts as an open transaction.
+	loginWait = time.Second
 	// probeTimeout is how long the proxy waits for its own queries, which take longer with more sessions.
 	probeTimeout = 5 * time.Second
 	holdInterval = time.Millisecond

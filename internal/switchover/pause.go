@@ -18,9 +18,20 @@ import (
 	"matriarch/internal/util/poll"
 )
 
-// crossSiteTransactionTime is how long a transaction may take during a site switchover, when its statements and commits
-// cross the link between the sites.
-const crossSiteTransactionTime = 2 * time.Second
+// slowTransactionTime is how much longer an attempt to pause Citus waits for transactions in two cases. In a site
+// switchover, their statements cross the link between the sites. For a stopping node, a refusal would end them.
+const slowTransactionTime = 2 * time.Second
+
+func choosePauseOptions(s *fsm.State, op *fsm.Operation) pause.Options {
+	settings := s.Cluster.Settings
+	options := pause.Options{
+		Mode: pause.Mode(settings.CitusPause), LockTimeout: settings.PauseLockTimeout, Force: op.Force,
+	}
+	if s.Cluster.Sites.Moving || op.By.Kind == fsm.AuthorNodeStop {
+		options.Grace = slowTransactionTime
+	}
+	return options
+}
 
 func (pl Planner) usesCitus(s *fsm.State) bool { return pl.Citus != nil && s.Cluster.Settings.Citus }
 
@@ -105,18 +116,14 @@ func (pl Planner) checkBlockers(ctx context.Context, s *fsm.State, g fsm.Group) 
 // or restart, by taking a lock on pg_dist_node. The result releases the lock. The result is nil if the cluster does not
 // use Citus, or if the setting citus_pause is off.
 func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (leader.Pause, error) {
-	mode := pause.Mode(s.Cluster.Settings.CitusPause)
-	if !pl.usesCitus(s) || mode == pause.ModeOff {
+	options := choosePauseOptions(s, g.Op)
+	if !pl.usesCitus(s) || options.Mode == pause.ModeOff {
 		pl.holdSessions(ctx, s, g)
 		return nil, nil
 	}
 	ws, err := plan.WantAll(s, plan.SilentNodes(s, pl.Env.LastSeen(s))...)
 	if err != nil {
 		return nil, err
-	}
-	options := pause.Options{Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force}
-	if s.Cluster.Sites.Moving {
-		options.Grace = crossSiteTransactionTime
 	}
 	h, err := pause.Prepare(ctx, pl.Citus, term, ws, g.ID, options)
 	if err != nil {

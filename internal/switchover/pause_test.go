@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/citus/plan"
+	"matriarch/fsm"
 )
 
 func TestAwaitMoves(t *testing.T) {
@@ -33,4 +34,10 @@ func TestAwaitMoves(t *testing.T) {
 		return moving.moves, nil
 	})
 	require.ErrorContains(t, err, "rebalance job 1 of database app")
+}
+
+func TestPauseForStoppingNodeWaitsForSlowTransactions(t *testing.T) {
+	s := fsm.NewState()
+	require.Zero(t, choosePauseOptions(s, &fsm.Operation{}).Grace)
+	require.Positive(t, choosePauseOptions(s, &fsm.Operation{By: fsm.Author{Kind: fsm.AuthorNodeStop}}).Grace)
 }
