@@ -26,6 +26,9 @@ const (
 	followInterval = 50 * time.Millisecond
 	// A session that begins within followWindow of a new primary may have chosen its node before the change.
 	followWindow = 2 * time.Second
+	// A session tries again if its gateway has chosen another node, perhaps because the primary's host was slow. The
+	// attempts are limited, because the gateway may not know that host.
+	maxFollowRetries, followRetryDelay = 3, 10 * time.Second
 )
 
 // resumption is the first packet of a handoff. The session's startup packet and its state follow. The proxies of two
@@ -34,6 +37,8 @@ type resumption struct {
 	Ticket login.Ticket `json:"ticket"`
 	Group  fsm.GroupID  `json:"group"`
 	Epoch  fsm.Epoch    `json:"epoch,omitzero"` // zero for a reader
+	// FollowRetries is how often the session may still try to reach the primary's host.
+	FollowRetries int `json:"follow_retries,omitempty"`
 }
 
 // leaveAfter makes the session leave this proxy between two transactions once trigger has ended, unless stop is called
@@ -46,10 +51,12 @@ func (c *movableConn) leaveAfter(trigger context.Context, detail string) (stop f
 }
 
 // followPrimary hands off a session whose new primary is on another host, so that the gateway can connect it there.
-func (c *movableConn) followPrimary(s *assignment) {
+func (c *movableConn) followPrimary(s *assignment, delay time.Duration, retries int) {
+	c.followRetries = 0
 	if c.isFromGateway && c.l.Kind == Primary && !s.IsLocal {
+		c.followRetries = retries
 		go func() {
-			if poll.Sleep(s.ctx, followDelay) && c.l.followTurns.Wait(s.ctx) == nil {
+			if poll.Sleep(s.ctx, delay) && c.l.followTurns.Wait(s.ctx) == nil {
 				c.detach(s.ctx)
 			}
 		}()
@@ -78,7 +85,8 @@ func (c *movableConn) sendHandoff() error {
 	if err != nil {
 		return err
 	}
-	first, _ := json.Marshal(resumption{c.credential.IssueTicket(time.Now()), c.assigned.Group, c.assigned.Epoch})
+	ticket := c.credential.IssueTicket(time.Now())
+	first, _ := json.Marshal(resumption{ticket, c.assigned.Group, c.assigned.Epoch, c.followRetries})
 	handoff := slices.Concat(newPacket(codeResume, first), c.packet.raw, wire.NewMessage(wire.TypeState, state))
 	messages := append(wire.NewMessage(wire.TypeHandoff, handoff), wire.NewMessage(wire.TypeUnread, unread)...)
 	_, err = c.stream.Write(messages)

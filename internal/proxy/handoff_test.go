@@ -188,6 +188,21 @@ func TestSessionsFollowThePrimary(t *testing.T) {
 	l.expect("the parameter", l.query(conn, "SHOW app.tenant"), "b")
 }
 
+func TestSessionFollowsThePrimaryAfterAFailedAttempt(t *testing.T) {
+	l := startGatewayLab(t, "")
+	conn := l.connect("")
+	l.park()
+	l.switchOver()
+	windowEnd := time.Now().Add(followWindow).Format(time.RFC3339Nano)
+	l.server.Eventually("the session has returned to the first proxy", func(context.Context) bool {
+		return l.runAsSuperuser("SELECT count(*) FROM pg_stat_activity WHERE usename = 'app' AND backend_start > '"+
+			windowEnd+"'") == "1"
+	})
+	l.startSecondProxy()
+	l.awaitSessions(0, 1)
+	l.expect("the session", l.query(conn, "SELECT 1"), "1")
+}
+
 func TestSessionsFollowThePrimaryInTurns(t *testing.T) {
 	l := startGatewayLab(t, "")
 	turns := l.proxy.listeners[0].followTurns

@@ -38,6 +38,7 @@ type movableConn struct {
 	session       *session.Session
 	credential    *login.Credential
 	assigned      *assignment
+	followRetries int // for the next resumption
 
 	hasStalledLogin atomic.Bool // The client has used up loginStallLimit.
 }
@@ -167,7 +168,9 @@ func (c *movableConn) relay(server *login.Server, canMove bool) error {
 		defer c.leaveAfter(c.assigned.unwanted, detailUnwanted)()
 	}
 	if canMove && c.began.Sub(c.assigned.listedAt) < followWindow {
-		c.followPrimary(c.assigned)
+		c.followPrimary(c.assigned, followDelay, maxFollowRetries)
+	} else if canMove && c.resumption != nil && c.resumption.FollowRetries > 0 {
+		c.followPrimary(c.assigned, followRetryDelay, min(c.resumption.FollowRetries, maxFollowRetries)-1)
 	}
 	err := c.session.Run(c.ctx, first, c)
 	status := c.session.Status()
@@ -382,7 +385,7 @@ func (c *movableConn) reassign(next *assignment) (session.Server, error) {
 	next.hasGateway.Store(old.hasGateway.Load())
 	c.assigned = next
 	c.l.holds.register(c, next.key())
-	c.followPrimary(next)
+	c.followPrimary(next, followDelay, maxFollowRetries)
 	return c.describeServer(), nil
 }
 
