@@ -505,8 +505,7 @@ var RelinkFailed = coded.Declare1(conditionCode("relink_failed", "action-fails")
 	return "the standby needs a clone, because it could not reuse its files after the major upgrade: " + string(cause)
 })
 
-// CommitsHang is reported by a primary whose WAL has waited for MaxCommitWait to be flushed or acknowledged. Long waits
-// in a row add up.
+// CommitsHang is reported by a primary whose WAL has waited for MaxCommitWait to be flushed or acknowledged.
 var CommitsHang = coded.Declare1(conditionCode("commits_hang", "commits-hang"), func(waitsForDisk arg[bool]) string {
 	return fmt.Sprintf("commits wait more than %s for %s", FormatDuration(MaxCommitWait),
 		choose(waitsForDisk, "the primary's disk", "a synchronous standby"))

@@ -35,27 +35,6 @@ type commitTracker struct {
 	// diskDelay is the age of the oldest WAL that is not flushed. standbyDelay is the age of the oldest flushed WAL
 	// that too few standbys have, or 0 if no commit waits for them.
 	diskDelay, standbyDelay time.Duration
-	observedAt              time.Time
-	series                  waitSeries
-}
-
-// waitSeries adds up long waits of commits that follow each other at once. A client with a timeout fails throughout,
-// although no single wait reaches fsm.MaxCommitWait.
-type waitSeries struct{ began, lastLongWait time.Time }
-
-// add records for how long commits have been waiting, and returns the length of the series.
-func (s *waitSeries) add(now time.Time, wait time.Duration) time.Duration {
-	const longWait, briefWait, maxBreak = fsm.MaxCommitWait / 2, time.Second, 2 * time.Second
-	if began := now.Add(-wait); began.Sub(s.lastLongWait) > maxBreak {
-		s.began = began
-	}
-	if wait >= longWait {
-		s.lastLongWait = now
-	}
-	if wait < briefWait {
-		return wait
-	}
-	return max(wait, now.Sub(s.began))
 }
 
 // update records an observation of the server. A failed observation leaves the delays as they are.
@@ -67,7 +46,6 @@ func (t *commitTracker) update(o Observation, set fsm.SyncSet, isPrimary bool) {
 	if !o.PG.Reachable {
 		return
 	}
-	t.observedAt = o.At
 	t.inserts = t.inserts.add(walFlush{o.Inserted, o.At}, fsm.MaxCommitWait)
 	t.flushes = t.flushes.add(walFlush{o.Flushed.LSN, o.At}, fsm.MaxCommitWait)
 	t.acknowledged = max(t.acknowledged, findAcknowledgedLSN(o, set))
@@ -96,11 +74,8 @@ func findAcknowledgedLSN(o Observation, set fsm.SyncSet) fsm.LSN {
 // condition returns fsm.CommitsHang or the zero Condition. Unflushed WAL counts only on a slow disk, because PostgreSQL
 // need not flush the records of an open transaction.
 func (t *commitTracker) condition(isDiskSlow bool) fsm.Condition {
-	wait, waitsForDisk := t.standbyDelay, isDiskSlow && t.diskDelay >= min(t.standbyDelay, fsm.MaxCommitWait)
-	if waitsForDisk {
-		wait = t.diskDelay
-	}
-	if t.series.add(t.observedAt, wait) >= fsm.MaxCommitWait {
+	waitsForDisk := isDiskSlow && t.diskDelay >= fsm.MaxCommitWait
+	if waitsForDisk || t.standbyDelay >= fsm.MaxCommitWait {
 		return fsm.CommitsHang.With(waitsForDisk)
 	}
 	return fsm.Condition{}

@@ -50,10 +50,6 @@ func TestCommitTracker(t *testing.T) {
 			o.PG.Senders[0].Flush -= 5 * second
 			o.PG.Senders[1].Flush -= 5 * second
 		}},
-		"both stay 8 s behind": {edit: func(o *Observation) {
-			o.PG.Senders[0].Flush -= 8 * second
-			o.PG.Senders[1].Flush -= 8 * second
-		}, want: fsm.CommitsHang.With(false)},
 		"both advance too slowly": {edit: func(o *Observation) {
 			o.PG.Senders[0].Flush /= 4
 			o.PG.Senders[1].Flush /= 8
@@ -70,7 +66,6 @@ func TestCommitTracker(t *testing.T) {
 		"a transaction is open": {edit: func(o *Observation) { o.Flushed.LSN = second }},
 	} {
 		var tracker commitTracker
-		var got fsm.Condition
 		for i := 10; i <= 30; i++ {
 			end := fsm.LSN(i * second)
 			o := Observation{
@@ -82,29 +77,7 @@ func TestCommitTracker(t *testing.T) {
 			}
 			tc.edit(&o)
 			tracker.update(o, fsm.NewSyncSet(1, "a", "b"), true)
-			got = tracker.condition(tc.isDiskSlow)
 		}
-		require.Equal(t, tc.want, got, name)
-	}
-}
-
-func TestLongWaitsInARowAddUp(t *testing.T) {
-	for name, tc := range map[string]struct {
-		waits []int // one for each second
-		want  int
-	}{
-		"one wait":                 {[]int{0, 1, 2, 3, 4, 5, 6}, 6},
-		"two long waits":           {[]int{0, 1, 2, 3, 4, 5, 6, 0, 1, 2, 3, 4}, 11},
-		"short waits":              {[]int{0, 1, 2, 3, 4, 0, 1, 2, 3, 4, 0, 1, 2}, 2},
-		"commits flow in between":  {[]int{0, 1, 2, 3, 4, 5, 6, 0, 0, 0, 1, 2, 3}, 3},
-		"commits flow afterwards":  {[]int{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 0}, 0},
-		"short waits after a long": {[]int{0, 1, 2, 3, 4, 5, 0, 1, 2, 3, 0, 1, 2}, 2},
-	} {
-		var series waitSeries
-		var got time.Duration
-		for i, wait := range tc.waits {
-			got = series.add(time.Unix(int64(i), 0), time.Duration(wait)*time.Second)
-		}
-		require.Equal(t, time.Duration(tc.want)*time.Second, got, name)
+		require.Equal(t, tc.want, tracker.condition(tc.isDiskSlow), name)
 	}
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // slowTransactionTime is how much longer an attempt to pause Citus waits for transactions in two cases. In a site
-// switchover, their statements cross the link between the sites. For a stopping node, a refusal would end them.
+// switchover, their statements cross the link between the sites. A stopping node ends them if the pause fails.
 const slowTransactionTime = 2 * time.Second
 
 func choosePauseOptions(s *fsm.State, op *fsm.Operation) pause.Options {
