@@ -225,8 +225,8 @@ hooks:
   timeout: 10s
 stop:
   # When a primary's node is stopped, how long it first tries to switch over to a standby, which shortens the
-  # outage. The time in which a checkpoint advances does not count. 0 disables the switchover. After the timeout,
-  # or if no standby is eligible, PostgreSQL is stopped and the lease is released.
+  # outage. The time in which a checkpoint or the preparation of sessions advances does not count. 0 disables the
+  # switchover. After the timeout, or if no standby is eligible, PostgreSQL is stopped and the lease is released.
   handover_timeout: 30s
 # Addresses of other nodes. This node asks them for the addresses of nodes that it cannot reach, so that nodes
 # find each other even if all addresses have changed. The cluster state remains authoritative.
