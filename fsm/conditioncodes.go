@@ -505,10 +505,10 @@ var RelinkFailed = coded.Declare1(conditionCode("relink_failed", "action-fails")
 	return "the standby needs a clone, because it could not reuse its files after the major upgrade: " + string(cause)
 })
 
-// CommitsHang is reported by a primary whose WAL has waited for MaxCommitWait to be flushed or acknowledged.
+// CommitsHang is reported by a primary whose commits have been in long waits for MaxCommitWait without a break.
 var CommitsHang = coded.Declare1(conditionCode("commits_hang", "commits-hang"), func(waitsForDisk arg[bool]) string {
-	return fmt.Sprintf("commits wait more than %s for %s", FormatDuration(MaxCommitWait),
-		choose(waitsForDisk, "the primary's disk", "a synchronous standby"))
+	return fmt.Sprintf("commits have been waiting for %s for more than %s",
+		choose(waitsForDisk, "the primary's disk", "a synchronous standby"), FormatDuration(MaxCommitWait))
 })
 
 // These conditions concern the sessions of applications. They quote no statement and no client's address.

@@ -763,7 +763,7 @@ groups:
         labels: { severity: page, code: commits-hang, grade: down }
         annotations:
           summary: "Commits on {{ $labels.member }} hang"
-          description: "Commits wait more than 10 seconds for the primary's disk or for a synchronous standby."
+          description: "Commits have been waiting for the primary's disk or a synchronous standby for over 10 seconds."
           next: "reduce the load, or repair the slow disk or link: matriarch runbook slow-disk"
           runbook: matriarch runbook slow-disk
           page: *group_page

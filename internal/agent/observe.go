@@ -120,7 +120,8 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	}
 	v.RunsExpiredTrial = a.trial.needsRestart(v, a.observed)
 	v.PG.Senders = a.senders.update(v, g, a.observed)
-	a.commits.update(a.observed, g.Sync.Target(), v.Sentinel.Primary || v.Sentinel.InMaintenance)
+	isDiskSlow := a.observed.Conditions.Has(fsm.DiskSlow) || a.health.Slowness().Is(fsm.DiskSlow)
+	a.commits.update(a.observed, g.Sync.Target(), v.Sentinel.Primary || v.Sentinel.InMaintenance, isDiskSlow)
 	missing := a.MissingMembers()
 	for i, sender := range v.PG.Senders {
 		_, v.PG.Senders[i].IsNodeMissing = missing[sender.Node]

@@ -100,7 +100,7 @@ func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	} else if !found.Has(fsm.DiskSlow) {
 		found.Add(a.health.Slowness())
 	}
-	found.Add(a.commits.condition(found.Has(fsm.DiskSlow)))
+	found.Add(a.commits.condition())
 	found.Add(a.clients.ListFailingDatabases()...)
 	if id := a.senders.slowStandby; id != "" {
 		found.Add(fsm.StandbySlow.With(v.State.Name(id)))

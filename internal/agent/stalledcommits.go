@@ -27,18 +27,21 @@ func hasUnhealthySyncStandby(s *fsm.State, g fsm.Group) bool {
 	return slices.ContainsFunc(g.Sync.Target().S, func(id fsm.NodeID) bool { return s.Nodes[id].Report.IsUnhealthy() })
 }
 
+// longCommitWait is the wait after which an impatient client has given up.
+const longCommitWait = fsm.MaxCommitWait / 2
+
 // commitTracker measures how long a primary's commits wait. It follows WAL positions and not sessions, because
 // impatient clients give up before their wait gets long.
 type commitTracker struct {
 	inserts, flushes flushHistory
 	acknowledged     fsm.LSN // the end of the WAL for which no commit has to wait
-	// diskDelay is the age of the oldest WAL that is not flushed. standbyDelay is the age of the oldest flushed WAL
-	// that too few standbys have, or 0 if no commit waits for them.
-	diskDelay, standbyDelay time.Duration
+	waits            waitSeries
+	waitsForDisk     bool // The primary's own disk has caused most of the last long wait.
 }
 
-// update records an observation of the server. A failed observation leaves the delays as they are.
-func (t *commitTracker) update(o Observation, set fsm.SyncSet, isPrimary bool) {
+// update records an observation of the server. A failed observation changes nothing. Unflushed WAL counts only on a
+// slow disk, because PostgreSQL need not flush the records of an open transaction.
+func (t *commitTracker) update(o Observation, set fsm.SyncSet, isPrimary, isDiskSlow bool) {
 	if !isPrimary || o.PG.InRecovery {
 		*t = commitTracker{}
 		return
@@ -49,10 +52,36 @@ func (t *commitTracker) update(o Observation, set fsm.SyncSet, isPrimary bool) {
 	t.inserts = t.inserts.add(walFlush{o.Inserted, o.At}, fsm.MaxCommitWait)
 	t.flushes = t.flushes.add(walFlush{o.Flushed.LSN, o.At}, fsm.MaxCommitWait)
 	t.acknowledged = max(t.acknowledged, findAcknowledgedLSN(o, set))
-	t.diskDelay = o.At.Sub(cmp.Or(t.inserts.firstFlushAfter(o.Flushed.LSN), o.At))
-	t.standbyDelay = 0
+	written, finished := t.flushes, o.Flushed.LSN
+	if isDiskSlow {
+		written = t.inserts
+	}
 	if o.OldestWaitingCommit != "" {
-		t.standbyDelay = o.At.Sub(cmp.Or(t.flushes.firstFlushAfter(t.acknowledged), o.At))
+		finished = min(finished, t.acknowledged)
+	}
+	t.waits.update(cmp.Or(written.firstFlushAfter(finished), o.At), o.At)
+	if t.waits.current >= longCommitWait {
+		standbyDelay := o.At.Sub(cmp.Or(t.flushes.firstFlushAfter(finished), o.At))
+		t.waitsForDisk = standbyDelay < t.waits.current/2
+	}
+}
+
+// waitSeries adds up consecutive long waits, because an impatient client commits during none of them.
+type waitSeries struct {
+	began   time.Time     // when the first wait began
+	length  time.Duration // from began until a wait was last seen to be long
+	start   time.Time     // when the current wait began
+	current time.Duration // how long the current wait has lasted
+}
+
+// update records that the oldest waiting commit has waited since start. A wait that was not long ends the series.
+func (s *waitSeries) update(start, now time.Time) {
+	if !start.Equal(s.start) && s.current < longCommitWait {
+		s.began, s.length = start, 0
+	}
+	s.start, s.current = start, now.Sub(start)
+	if s.current >= longCommitWait {
+		s.length = now.Sub(s.began)
 	}
 }
 
@@ -71,12 +100,10 @@ func findAcknowledgedLSN(o Observation, set fsm.SyncSet) fsm.LSN {
 	return flushed[len(flushed)-set.K]
 }
 
-// condition returns fsm.CommitsHang or the zero Condition. Unflushed WAL counts only on a slow disk, because PostgreSQL
-// need not flush the records of an open transaction.
-func (t *commitTracker) condition(isDiskSlow bool) fsm.Condition {
-	waitsForDisk := isDiskSlow && t.diskDelay >= fsm.MaxCommitWait
-	if waitsForDisk || t.standbyDelay >= fsm.MaxCommitWait {
-		return fsm.CommitsHang.With(waitsForDisk)
+// condition returns fsm.CommitsHang or the zero Condition.
+func (t *commitTracker) condition() fsm.Condition {
+	if t.waits.length >= fsm.MaxCommitWait {
+		return fsm.CommitsHang.With(t.waitsForDisk)
 	}
 	return fsm.Condition{}
 }

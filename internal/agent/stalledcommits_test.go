@@ -50,6 +50,11 @@ func TestCommitTracker(t *testing.T) {
 			o.PG.Senders[0].Flush -= 5 * second
 			o.PG.Senders[1].Flush -= 5 * second
 		}},
+		"both are 5 s behind a slow disk": {edit: func(o *Observation) {
+			o.Flushed.LSN -= 2 * second
+			o.PG.Senders[0].Flush -= 7 * second
+			o.PG.Senders[1].Flush -= 7 * second
+		}, isDiskSlow: true, want: fsm.CommitsHang.With(false)},
 		"both advance too slowly": {edit: func(o *Observation) {
 			o.PG.Senders[0].Flush /= 4
 			o.PG.Senders[1].Flush /= 8
@@ -76,8 +81,37 @@ func TestCommitTracker(t *testing.T) {
 				},
 			}
 			tc.edit(&o)
-			tracker.update(o, fsm.NewSyncSet(1, "a", "b"), true)
+			tracker.update(o, fsm.NewSyncSet(1, "a", "b"), true, tc.isDiskSlow)
 		}
-		require.Equal(t, tc.want, tracker.condition(tc.isDiskSlow), name)
+		require.Equal(t, tc.want, tracker.condition(), name)
+	}
+}
+
+func TestLongWaitsInARowAreAnOutage(t *testing.T) {
+	for name, tc := range map[string]struct {
+		waits []int  // in seconds, one after another
+		want  string // one character for each second: x if commits hang
+	}{
+		"one long wait":            {[]int{12, 1, 1}, "..........xxx."},
+		"several long waits":       {[]int{6, 7, 8, 2, 1}, "...........xxxxxxxxxxxx."},
+		"a short wait follows":     {[]int{9, 4, 1}, ".............."},
+		"a short wait comes first": {[]int{4, 9, 1}, ".............."},
+		"a short wait between":     {[]int{8, 1, 8}, "................."},
+		"many short waits":         {[]int{4, 4, 4, 4}, "................"},
+	} {
+		var tracker commitTracker
+		now, got := time.Unix(0, 0), ""
+		for i, wait := range tc.waits {
+			for range wait {
+				senders := []decide.Sender{{Node: "a", Flush: fsm.LSN(i)}}
+				tracker.update(Observation{
+					At: now, Inserted: fsm.LSN(i + 1), Flushed: fsm.WALPosition{LSN: fsm.LSN(i + 1)},
+					OldestWaitingCommit: "x", PG: decide.Postgres{Reachable: true, Senders: senders},
+				}, fsm.NewSyncSet(1, "a"), true, false)
+				got += map[bool]string{true: "x", false: "."}[tracker.condition().Is(fsm.CommitsHang)]
+				now = now.Add(time.Second)
+			}
+		}
+		require.Equal(t, tc.want, got, name)
 	}
 }

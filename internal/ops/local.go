@@ -69,13 +69,14 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 }
 
 // Cluster returns the cluster's status as the local node knows it, and not the Raft leader's status. A client that has
-// made a change through this node therefore sees that change in its next request. Only the times of the nodes' last
-// keepalives, and the standbys' lags, are fetched from the leader.
+// made a change through this node therefore sees that change in its next request. Only what the nodes' last
+// keepalives have shown is fetched from the leader.
 func (l Local) Cluster(ctx context.Context) (st view.Status, err error) {
 	st = admin.ReadSettledStatus(ctx, l.Node)
 	if leader, ok := st.State.Nodes[st.Raft.Leader]; ok && !st.Raft.Leads && !leader.IsArbiter() {
 		leaderStatus, _ := admin.FetchSettledStatus(ctx, l, leader) // Without an answer, no node counts as alive.
 		st.SinceKeepalive, st.Lags = leaderStatus.SinceKeepalive, leaderStatus.Lags
+		st.UnloggedOutages = leaderStatus.UnloggedOutages
 	}
 	if l.Linearizable {
 		ctx, cancel := context.WithTimeout(ctx, admin.Snapshot.Timeout)

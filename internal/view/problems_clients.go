@@ -22,7 +22,10 @@ func (f *problemFinder) checkClients() {
 			continue
 		}
 		primary := s.Nodes[s.Groups[g.ID].Lease.Holder]
-		report := f.st.reportOf(primary)
+		report, isUnlogged := f.st.UnloggedOutages[primary.ID]
+		if !isUnlogged {
+			report = f.st.reportOf(primary)
+		}
 		probe := report.Clients
 		switch _, silent := f.st.Silence(primary.ID); {
 		case !silent && report.Conditions.Has(fsm.CommitsHang):

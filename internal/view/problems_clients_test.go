@@ -34,6 +34,14 @@ func TestOnlyAClientProbeProvesHealth(t *testing.T) {
 			})),
 			[]view.ProblemCode{"commits-hang"},
 		},
+		"the Raft log does not have the outage yet": {
+			statusWith(func(st *view.Status) {
+				r := st.State.Nodes[viewtest.Work2].Report
+				r.Conditions = fsm.Conditions{fsm.CommitsHang.With(true)}
+				st.UnloggedOutages = map[fsm.NodeID]fsm.Report{viewtest.Work2: r}
+			}),
+			[]view.ProblemCode{"commits-hang"},
+		},
 		"a slow disk explains no error": {
 			statusWith(failProbe(viewtest.Work2, fsm.ProbeWrite, "refused"),
 				editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.DiskSlow.With()) })),

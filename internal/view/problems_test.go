@@ -213,7 +213,8 @@ var problemCases = []struct {
 		})),
 	},
 	{
-		"commits-hang", "commits on work1-2 hang: commits wait more than 10s for a synchronous standby", 0,
+		"commits-hang",
+		"commits on work1-2 hang: commits have been waiting for a synchronous standby for more than 10s", 0,
 		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.CommitsHang.With(false)) })),
 	},
 	{

@@ -92,7 +92,7 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	if st.Raft.Leads {
 		st.Metadata, st.RestorePointError = n.Leader.MetadataReport(), n.Leader.RestorePointError()
 		st.SinceKeepalive = n.Env.LastSeen(st.State)
-		st.Lags = n.Env.Lags(st.State)
+		st.Lags, st.UnloggedOutages = n.Env.Lags(st.State), n.Env.FindUnloggedOutages(st.State)
 		if l := n.Env.Leading.Load(); l != nil {
 			st.Raft.LeadingFor = l.Age()
 		}
