@@ -120,8 +120,8 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	}
 	v.RunsExpiredTrial = a.trial.needsRestart(v, a.observed)
 	v.PG.Senders = a.senders.update(v, g, a.observed)
-	isDiskSlow := a.observed.Conditions.Has(fsm.DiskSlow) || a.health.Slowness().Is(fsm.DiskSlow)
-	a.commits.update(a.observed, g.Sync.Target(), v.Sentinel.Primary || v.Sentinel.InMaintenance, isDiskSlow)
+	isPrimary := v.Sentinel.Primary || v.Sentinel.InMaintenance
+	a.commits.update(a.observed, g.Sync.Target(), isPrimary, a.health.MayDiskDelayCommits())
 	missing := a.MissingMembers()
 	for i, sender := range v.PG.Senders {
 		_, v.PG.Senders[i].IsNodeMissing = missing[sender.Node]

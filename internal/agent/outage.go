@@ -61,7 +61,7 @@ func (a *Agent) measureOutage(v decide.View, g fsm.Group, r fsm.Report) fsm.Outa
 	}
 	signs := outageSigns{
 		isSuspended: v.IsSuspended, leaderSilence: a.renewer.sinceAnswer(),
-		waited: max(a.commits.waits.current, a.commits.waits.length, measureAbsence(v.PG.Senders, g.Sync.Target())),
+		waited: max(a.commits.waits.current, a.commits.waits.length(), measureAbsence(v.PG.Senders, g.Sync.Target())),
 	}
 	return a.outages.update(time.Now(), epoch, r, signs)
 }

@@ -27,8 +27,12 @@ func hasUnhealthySyncStandby(s *fsm.State, g fsm.Group) bool {
 	return slices.ContainsFunc(g.Sync.Target().S, func(id fsm.NodeID) bool { return s.Nodes[id].Report.IsUnhealthy() })
 }
 
-// longCommitWait is the wait after which an impatient client has given up.
-const longCommitWait = fsm.MaxCommitWait / 2
+const (
+	// longCommitWait is the wait after which an impatient client has given up.
+	longCommitWait = fsm.MaxCommitWait / 2
+	// maxBreakInSeries is the time without a long wait that ends a series. It exceeds the time between observations.
+	maxBreakInSeries = 2 * time.Second
+)
 
 // commitTracker measures how long a primary's commits wait. It follows WAL positions and not sessions, because
 // impatient clients give up before their wait gets long.
@@ -66,24 +70,26 @@ func (t *commitTracker) update(o Observation, set fsm.SyncSet, isPrimary, isDisk
 	}
 }
 
-// waitSeries adds up consecutive long waits, because an impatient client commits during none of them.
+// waitSeries adds up long waits that follow each other, because busy clients go from one straight into the next.
 type waitSeries struct {
-	began   time.Time     // when the first wait began
-	length  time.Duration // from began until a wait was last seen to be long
-	start   time.Time     // when the current wait began
-	current time.Duration // how long the current wait has lasted
+	began    time.Time     // when the first wait began
+	lastLong time.Time     // when a wait was last seen to be long
+	current  time.Duration // how long the current wait has lasted
 }
 
-// update records that the oldest waiting commit has waited since start. A wait that was not long ends the series.
+// update records that the oldest waiting commit has waited since start.
 func (s *waitSeries) update(start, now time.Time) {
-	if !start.Equal(s.start) && s.current < longCommitWait {
-		s.began, s.length = start, 0
+	if start.Sub(s.lastLong) > maxBreakInSeries {
+		s.began = start
 	}
-	s.start, s.current = start, now.Sub(start)
+	s.current = now.Sub(start)
 	if s.current >= longCommitWait {
-		s.length = now.Sub(s.began)
+		s.lastLong = now
 	}
 }
+
+// length returns how long the series has lasted, or 0 if it has ended.
+func (s *waitSeries) length() time.Duration { return max(s.lastLong.Sub(s.began), 0) }
 
 // findAcknowledgedLSN returns how far the required number of a set's standbys have flushed the WAL.
 func findAcknowledgedLSN(o Observation, set fsm.SyncSet) fsm.LSN {
@@ -102,7 +108,7 @@ func findAcknowledgedLSN(o Observation, set fsm.SyncSet) fsm.LSN {
 
 // condition returns fsm.CommitsHang or the zero Condition.
 func (t *commitTracker) condition() fsm.Condition {
-	if t.waits.length >= fsm.MaxCommitWait {
+	if t.waits.length() >= fsm.MaxCommitWait {
 		return fsm.CommitsHang.With(t.waitsForDisk)
 	}
 	return fsm.Condition{}

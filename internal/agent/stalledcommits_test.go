@@ -92,11 +92,12 @@ func TestLongWaitsInARowAreAnOutage(t *testing.T) {
 		waits []int  // in seconds, one after another
 		want  string // one character for each second: x if commits hang
 	}{
-		"one long wait":            {[]int{12, 1, 1}, "..........xxx."},
+		"one long wait":            {[]int{12, 1, 1, 1}, "..........xxxx."},
 		"several long waits":       {[]int{6, 7, 8, 2, 1}, "...........xxxxxxxxxxxx."},
 		"a short wait follows":     {[]int{9, 4, 1}, ".............."},
 		"a short wait comes first": {[]int{4, 9, 1}, ".............."},
-		"a short wait between":     {[]int{8, 1, 8}, "................."},
+		"a moment between":         {[]int{8, 1, 8}, "..............xxx"},
+		"a break between":          {[]int{8, 3, 8}, "..................."},
 		"many short waits":         {[]int{4, 4, 4, 4}, "................"},
 	} {
 		var tracker commitTracker

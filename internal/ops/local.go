@@ -75,8 +75,7 @@ func (l Local) Cluster(ctx context.Context) (st view.Status, err error) {
 	st = admin.ReadSettledStatus(ctx, l.Node)
 	if leader, ok := st.State.Nodes[st.Raft.Leader]; ok && !st.Raft.Leads && !leader.IsArbiter() {
 		leaderStatus, _ := admin.FetchSettledStatus(ctx, l, leader) // Without an answer, no node counts as alive.
-		st.SinceKeepalive, st.Lags = leaderStatus.SinceKeepalive, leaderStatus.Lags
-		st.UnloggedOutages = leaderStatus.UnloggedOutages
+		st.SinceKeepalive, st.Lags, st.Clients = leaderStatus.SinceKeepalive, leaderStatus.Lags, leaderStatus.Clients
 	}
 	if l.Linearizable {
 		ctx, cancel := context.WithTimeout(ctx, admin.Snapshot.Timeout)

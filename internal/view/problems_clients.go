@@ -11,6 +11,17 @@ import (
 	"matriarch/internal/util/message"
 )
 
+// ClientHealth is the part of a primary's report that says whether its clients can work.
+type ClientHealth struct {
+	Probe fsm.ClientProbe `json:"probe"`
+	Hang  fsm.Condition   `json:"hang,omitzero"` // fsm.CommitsHang or the zero Condition
+}
+
+// NewClientHealth returns that part of a report.
+func NewClientHealth(r fsm.Report) ClientHealth {
+	return ClientHealth{Probe: r.Clients, Hang: r.Conditions.Find(fsm.CommitsHang)}
+}
+
 // checkClients adds a problem for each group whose commits hang, or whose primary has not proved with a client probe
 // that clients can work. It must run after all other checks, because it skips a group whose outage another problem
 // already explains.
@@ -22,15 +33,15 @@ func (f *problemFinder) checkClients() {
 			continue
 		}
 		primary := s.Nodes[s.Groups[g.ID].Lease.Holder]
-		report, isUnlogged := f.st.UnloggedOutages[primary.ID]
-		if !isUnlogged {
-			report = f.st.reportOf(primary)
+		health, isFromKeepalive := f.st.Clients[primary.ID]
+		if !isFromKeepalive {
+			health = NewClientHealth(f.st.reportOf(primary))
 		}
-		probe := report.Clients
+		probe := health.Probe
 		switch _, silent := f.st.Silence(primary.ID); {
-		case !silent && report.Conditions.Has(fsm.CommitsHang):
+		case !silent && health.Hang.Is(fsm.CommitsHang):
 			f.add(problemCommitsHang, g.ID, g.Primary, "commits on %s hang", g.Primary).
-				withDetail(describeProblem(report.Conditions, problemCommitsHang))
+				withDetail(health.Hang.String())
 		case silent || probe.Epoch != s.Groups[g.ID].Epoch:
 			f.add(ProblemHealthUnknown, g.ID, g.Primary, "%s has no recent result of a test client", g.Primary)
 		case probe.Failure.Step == fsm.ProbeWorkers && g.ID == 0:

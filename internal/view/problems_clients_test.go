@@ -38,9 +38,16 @@ func TestOnlyAClientProbeProvesHealth(t *testing.T) {
 			statusWith(func(st *view.Status) {
 				r := st.State.Nodes[viewtest.Work2].Report
 				r.Conditions = fsm.Conditions{fsm.CommitsHang.With(true)}
-				st.UnloggedOutages = map[fsm.NodeID]fsm.Report{viewtest.Work2: r}
+				st.Clients = map[fsm.NodeID]view.ClientHealth{viewtest.Work2: view.NewClientHealth(r)}
 			}),
 			[]view.ProblemCode{"commits-hang"},
+		},
+		"the Raft log does not have the end of the outage yet": {
+			statusWith(func(st *view.Status) {
+				healthy := view.NewClientHealth(st.State.Nodes[viewtest.Work2].Report)
+				st.Clients = map[fsm.NodeID]view.ClientHealth{viewtest.Work2: healthy}
+			}, editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.CommitsHang.With(true)) })),
+			nil,
 		},
 		"a slow disk explains no error": {
 			statusWith(failProbe(viewtest.Work2, fsm.ProbeWrite, "refused"),

@@ -32,9 +32,9 @@ type Status struct {
 	SinceKeepalive map[fsm.NodeID]time.Duration `json:"since_keepalive_ns,omitempty"`
 	// Lags has the lag of each standby that streams from its primary. Only the Raft leader sets it.
 	Lags map[fsm.NodeID]lease.Lag `json:"lags,omitempty"`
-	// UnloggedOutages has the reports of primaries whose clients fail, until they are in the Raft log. The log can be
-	// seconds behind if the voters' disks are as slow as the primary's. Only the Raft leader sets it.
-	UnloggedOutages map[fsm.NodeID]fsm.Report `json:"unlogged_outages,omitempty"`
+	// Clients has what the last keepalive of each primary says about its clients. The state can be seconds behind if
+	// the voters' disks are as slow as the primary's. Only the Raft leader sets it.
+	Clients map[fsm.NodeID]ClientHealth `json:"clients,omitempty"`
 	// RestorePointError says why the last scheduled restore point was skipped. Only the Raft leader sets it.
 	RestorePointError string `json:"restore_point_error,omitempty"`
 	// ProblemStarts has the start times of problems, by Problem.Key. Only voters set it.

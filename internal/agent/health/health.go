@@ -72,6 +72,7 @@ type Checker struct {
 	Log      *slog.Logger
 
 	isProbeRequested atomic.Bool
+	isWaitingForDisk atomic.Bool // The current check of the disks is slow.
 
 	published atomic.Pointer[fsm.Condition]
 	slowAt    atomic.Pointer[time.Time] // when the disk was last found to be slow
@@ -229,6 +230,7 @@ func (c *Checker) recordFlushTime(took time.Duration) {
 func (c *Checker) addHangs(signs *decide.HealthSigns, now time.Time, limit time.Duration) (since time.Time) {
 	isProbeSlow := len(c.probes) > 0 && now.Sub(c.probes[0].began) >= slowFlush
 	isDiskCheckSlow := !c.diskCheckBegan.IsZero() && now.Sub(c.diskCheckBegan) >= slowFlush
+	c.isWaitingForDisk.Store(isDiskCheckSlow)
 	if !isProbeSlow && !isDiskCheckSlow {
 		c.progress = progressTracker{}
 		return since
@@ -310,6 +312,11 @@ func (c *Checker) Slowness() fsm.Condition {
 		return fsm.DiskSlow.With()
 	}
 	return fsm.Condition{}
+}
+
+// MayDiskDelayCommits reports whether the disk is slow. Unlike Slowness, it does not wait for slow checks to end.
+func (c *Checker) MayDiskDelayCommits() bool {
+	return c.isWaitingForDisk.Load() || c.Slowness().Is(fsm.DiskSlow)
 }
 
 // AddToReport returns a copy of r whose health condition is replaced by the checker's current result.

@@ -171,3 +171,15 @@ func TestSlowFlushesAreReported(t *testing.T) {
 		require.Zero(t, f.Slowness())
 	})
 }
+
+func TestFirstSlowCheckShowsThatDiskMayDelayCommits(t *testing.T) {
+	withChecker(t, true, func(f *fixture) {
+		f.expectNoFaultFor(time.Minute)
+		require.False(t, f.MayDiskDelayCommits())
+		f.activity.Store(new(func(n uint64) activity { return activity{CheckedDiskWrites: n} }))
+		f.checkTime.Store(int64(8 * time.Second))
+		f.expectNoFaultFor(4 * time.Second)
+		require.True(t, f.MayDiskDelayCommits())
+		require.Zero(t, f.Slowness())
+	})
+}

@@ -124,24 +124,6 @@ func (e *Env) Lags(s *fsm.State) map[fsm.NodeID]lease.Lag {
 	return out
 }
 
-// FindUnloggedOutages returns the last report of each primary whose clients fail, unless the state has that report.
-// It returns nil unless this node leads.
-func (e *Env) FindUnloggedOutages(s *fsm.State) map[fsm.NodeID]fsm.Report {
-	l := e.Leading.Load()
-	if l == nil {
-		return nil
-	}
-	out := map[fsm.NodeID]fsm.Report{}
-	for _, g := range s.Groups {
-		last, _ := l.LastKeepalive(g.Lease.Holder)
-		doClientsFail := last.Report.Conditions.Has(fsm.CommitsHang) || !last.Report.Clients.Failure.IsZero()
-		if doClientsFail && !last.Report.EqualIgnoringProgress(s.Nodes[g.Lease.Holder].Report) {
-			out[g.Lease.Holder] = last.Report
-		}
-	}
-	return out
-}
-
 // CatchUp waits until this node's copy of the state has been up to date at least once since the start. Until then the
 // node may still be replaying old entries of the Raft log. It fails only if ctx ends.
 func (e *Env) CatchUp(ctx context.Context) error {

@@ -17,6 +17,7 @@ import (
 	"matriarch/internal/backup/backupjob"
 	"matriarch/internal/citusops/citusjob"
 	"matriarch/internal/leader"
+	"matriarch/internal/local/env"
 	"matriarch/internal/local/serverconfig"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/proxy/routing"
@@ -92,9 +93,10 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	if st.Raft.Leads {
 		st.Metadata, st.RestorePointError = n.Leader.MetadataReport(), n.Leader.RestorePointError()
 		st.SinceKeepalive = n.Env.LastSeen(st.State)
-		st.Lags, st.UnloggedOutages = n.Env.Lags(st.State), n.Env.FindUnloggedOutages(st.State)
+		st.Lags = n.Env.Lags(st.State)
 		if l := n.Env.Leading.Load(); l != nil {
 			st.Raft.LeadingFor = l.Age()
+			st.Clients = readClientHealth(l, st.State)
 		}
 	} else {
 		st.SilentMembers = n.Agent.MissingMembers()
@@ -119,6 +121,17 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	st.Self.IsRestarting = n.restart.covers(st.Self.Postmaster, st.At)
 	st.Self.Cloned = n.Postgres.Rebuilder.LastClone()
 	return st
+}
+
+// readClientHealth returns what the last keepalive of each primary says about its clients.
+func readClientHealth(l *env.Leadership, s *fsm.State) map[fsm.NodeID]view.ClientHealth {
+	health := map[fsm.NodeID]view.ClientHealth{}
+	for _, g := range s.Groups {
+		if last, ok := l.LastKeepalive(g.Lease.Holder); ok {
+			health[g.Lease.Holder] = view.NewClientHealth(last.Report)
+		}
+	}
+	return health
 }
 
 // checkAgainstServers returns an error if the running servers show that an operator's command must not be submitted.
