@@ -77,9 +77,10 @@ type waitSeries struct {
 	current  time.Duration // how long the current wait has lasted
 }
 
-// update records that the oldest waiting commit has waited since start.
+// update records that the oldest waiting commit has waited since start. A wait can reappear with its old start, because
+// it is hidden while no client commits.
 func (s *waitSeries) update(start, now time.Time) {
-	if start.Sub(s.lastLong) > maxBreakInSeries {
+	if start.Sub(s.lastLong) > maxBreakInSeries || start.Before(s.began) {
 		s.began = start
 	}
 	s.current = now.Sub(start)

@@ -60,6 +60,12 @@ func TestCommitTracker(t *testing.T) {
 			o.PG.Senders[1].Flush /= 8
 		}, want: fsm.CommitsHang.With(false)},
 		"no commit waits for them": {edit: func(o *Observation) { o.PG.Senders, o.OldestWaitingCommit = nil, "" }},
+		"the clients give up for a while": {edit: func(o *Observation) {
+			o.PG.Senders = nil
+			if o.Inserted > 20*second && o.Inserted < 28*second {
+				o.OldestWaitingCommit = ""
+			}
+		}, want: fsm.CommitsHang.With(false)},
 		"both have just disconnected": {edit: func(o *Observation) {
 			if o.Inserted > 28*second {
 				o.PG.Senders = nil
