@@ -156,10 +156,10 @@ func queueShardLocks(ctx context.Context, tx pgx.Tx, b *pgx.Batch, steps []plan.
 	return nil
 }
 
-// avoidWakingDaemon is a statement that works around a crash in Citus 13.2 (SetLatch in TriggerNodeMetadataSync). The
-// server crashes if a commit wakes the maintenance daemon while none is running, for example just after a promotion. In
-// that situation the statement marks the workers as not synchronized in advance, so that the commit wakes no daemon.
-// When the daemon starts, it synchronizes the marked workers.
+// avoidWakingDaemon is a statement that works around a crash in Citus 13.2 and 14.0 (SetLatch in
+// TriggerNodeMetadataSync). The server crashes if a commit wakes the maintenance daemon while none is running, for
+// example just after a promotion. In that situation the statement marks the workers as not synchronized in advance, so
+// that the commit wakes no daemon. When the daemon starts, it synchronizes the marked workers.
 const avoidWakingDaemon = `UPDATE pg_dist_node SET metadatasynced = false WHERE metadatasynced AND hasmetadata
 	AND groupid > 0 AND NOT EXISTS
 	(SELECT FROM pg_stat_activity WHERE application_name = 'Citus Maintenance Daemon'

@@ -68,6 +68,19 @@ func (s *server) startStandby() *server {
 	return b
 }
 
+// awaitDaemon waits until real Citus runs its maintenance daemon. Citus crashes if citus_update_node wakes that daemon
+// before it has started. Matriarch's own calls avoid that with avoidWakingDaemon.
+func (s *server) awaitDaemon(t *testing.T) {
+	if !s.Real {
+		return
+	}
+	c := s.Session("app")
+	eventually(t, "the maintenance daemon runs", func(context.Context) bool {
+		return get[bool](t, c, `SELECT count(*) > 0 FROM pg_dist_local_group, pg_stat_activity
+			WHERE application_name = 'Citus Maintenance Daemon'`)
+	})
+}
+
 func (s *server) execOn(c *pgx.Conn, statements ...string) {
 	s.T.Helper()
 	for _, sql := range statements {

@@ -225,13 +225,7 @@ func TestRebalanceSurvivesCrashes(t *testing.T) {
 	f.Stop(syscall.SIGQUIT)
 	f.execOn(standby.Session("postgres"), "SELECT pg_promote()")
 	next := cluster{server: standby, workers: f.workers}
-	if standby.Real { // Citus 13.2 crashes if citus_update_node wakes a maintenance daemon that has not started yet.
-		c := standby.Session("app")
-		eventually(t, "the maintenance daemon runs", func(context.Context) bool {
-			return get[bool](t, c, `SELECT count(*) > 0 FROM pg_dist_local_group, pg_stat_activity
-				WHERE application_name = 'Citus Maintenance Daemon'`)
-		})
-	}
+	standby.awaitDaemon(t)
 	next.exec(fmt.Sprintf("SELECT citus_update_node(1, '%s', %d)", standby.IP, standby.Port),
 		"SELECT recover_prepared_transactions()")
 	next.workers[0].exec("SELECT recover_prepared_transactions()")

@@ -158,6 +158,7 @@ func TestSyncWhileReadOnly(t *testing.T) {
 	f.Stop(syscall.SIGINT)
 	f.Append("postgresql.conf", "default_transaction_read_only = on\n")
 	f.Start()
+	f.awaitDaemon(t)
 	session := f.Session("app")
 	f.execOn(session, "SET default_transaction_read_only = off",
 		fmt.Sprintf("SELECT citus_update_node(%d, '%s', %d, true, 1000)", id, standby.IP, standby.Port))
