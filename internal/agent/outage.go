@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -17,19 +18,24 @@ type outageTracker struct {
 	workingEpoch fsm.Epoch // the epoch in which the client probe has succeeded; an earlier outage has no known start
 	began        time.Time // zero if there has been no outage
 	last         fsm.Outage
+	// earlyEnd is set while only fsm.CommitsHang keeps an outage going, because that condition outlasts the waits.
+	earlyEnd time.Time
 }
 
 // outageSigns holds what an agent has observed apart from its report.
 type outageSigns struct {
 	isSuspended   bool
 	waited        time.Duration // how long commits have waited, if they do
+	lastLongWait  time.Time     // when a commit was last seen in a long wait
 	leaderSilence time.Duration
 }
 
 // update returns the last outage of the primary of an epoch, given its report. The epoch is zero on a standby.
 func (t *outageTracker) update(now time.Time, epoch fsm.Epoch, r fsm.Report, signs outageSigns) fsm.Outage {
-	waits := signs.isSuspended || r.Conditions.Has(fsm.CommitsHang, fsm.StandbysAbsent)
-	works := !waits && r.Clients.Epoch == epoch && r.Clients.Failure.IsZero()
+	isBlocked := signs.isSuspended || r.Conditions.Has(fsm.StandbysAbsent)
+	waits := isBlocked || r.Conditions.Has(fsm.CommitsHang)
+	isProved := r.Clients.Epoch == epoch && r.Clients.Failure.IsZero()
+	works := !waits && isProved
 	if epoch.IsZero() || epoch != t.workingEpoch {
 		*t = outageTracker{}
 		if works {
@@ -38,7 +44,8 @@ func (t *outageTracker) update(now time.Time, epoch fsm.Epoch, r fsm.Report, sig
 		return t.last
 	}
 	if waits && !t.last.IsOngoing() {
-		t.began, t.last = now.Add(-signs.waited), fsm.Outage{}
+		sincePrevious := now.Sub(t.began.Add(t.last.Length)) // A series of waits may include the previous outage.
+		t.began, t.last = now.Add(-min(signs.waited, sincePrevious)), fsm.Outage{}
 	}
 	if t.began.IsZero() {
 		return t.last
@@ -48,7 +55,11 @@ func (t *outageTracker) update(now time.Time, epoch fsm.Epoch, r fsm.Report, sig
 		t.last.LostMajority = true
 	}
 	if t.last.IsOngoing() && works {
-		t.last.Length = t.last.Age
+		t.last.Length = max(cmp.Or(t.earlyEnd, now).Sub(t.began), time.Millisecond)
+	}
+	t.earlyEnd = time.Time{}
+	if waits && !isBlocked && isProved {
+		t.earlyEnd = signs.lastLongWait
 	}
 	return t.last
 }
@@ -60,7 +71,7 @@ func (a *Agent) measureOutage(v decide.View, g fsm.Group, r fsm.Report) fsm.Outa
 		epoch = v.Sentinel.Epoch
 	}
 	signs := outageSigns{
-		isSuspended: v.IsSuspended, leaderSilence: a.renewer.sinceAnswer(),
+		isSuspended: v.IsSuspended, leaderSilence: a.renewer.sinceAnswer(), lastLongWait: a.commits.waits.lastLong,
 		waited: max(a.commits.waits.current, a.commits.waits.length(), measureAbsence(v.PG.Senders, g.Sync.Target())),
 	}
 	return a.outages.update(time.Now(), epoch, r, signs)

@@ -19,6 +19,10 @@ func TestOutageTracker(t *testing.T) {
 	}
 	var tracker outageTracker
 	start := time.Now()
+	hang := fsm.Report{Conditions: fsm.Conditions{fsm.CommitsHang.With(false)}, Clients: works.Clients}
+	series := func(length, until time.Duration) outageSigns {
+		return outageSigns{waited: length, lastLongWait: start.Add(until)}
+	}
 	for _, step := range []struct {
 		name   string
 		at     time.Duration
@@ -36,10 +40,14 @@ func TestOutageTracker(t *testing.T) {
 		{"the end", 48 * s, works, outageSigns{}, fsm.Outage{Age: 38 * s, Length: 38 * s, LostMajority: true}},
 		{"later", 60 * s, works, outageSigns{}, fsm.Outage{Age: 50 * s, Length: 38 * s, LostMajority: true}},
 		{"the next outage", 70 * s, absent, outageSigns{waited: 2 * s}, fsm.Outage{Age: 2 * s}},
+		{"its end", 74 * s, works, outageSigns{}, fsm.Outage{Age: 6 * s, Length: 6 * s}},
+		{"a series of waits includes that outage", 80 * s, hang, series(12*s, 80*s), fsm.Outage{Age: 6 * s}},
+		{"the last wait is over", 92 * s, hang, series(22*s, 90*s), fsm.Outage{Age: 18 * s}},
+		{"the series has ended", 93 * s, works, series(0, 90*s), fsm.Outage{Age: 19 * s, Length: 16 * s}},
 	} {
 		require.Equal(t, step.want, tracker.update(start.Add(step.at), epochN(1), step.report, step.signs), step.name)
 	}
-	require.Zero(t, tracker.update(start.Add(80*s), fsm.Epoch{}, unproven, outageSigns{}), "a former primary")
+	require.Zero(t, tracker.update(start.Add(99*s), fsm.Epoch{}, unproven, outageSigns{}), "a former primary")
 }
 
 func TestAbsenceBeginsWithTheLastNeededStandby(t *testing.T) {
