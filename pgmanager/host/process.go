@@ -19,9 +19,11 @@ type Process struct {
 	// IsWaitingForDisk means that the process is in an uninterruptible sleep, which ps shows as state D.
 	IsWaitingForDisk bool
 	IsRunnable       bool // The process runs, or waits for a processor.
+	IsFrozen         bool // A signal or a debugger has stopped the process.
 
-	parent    int
-	startTime uint64 // in clock ticks since the boot
+	isSleeping bool
+	parent     int
+	startTime  uint64 // in clock ticks since the boot
 }
 
 // ReadProcess describes a process. It returns false if the process does not exist or is a zombie. It accesses no disk.
@@ -32,7 +34,10 @@ func ReadProcess(pid int) (Process, bool) {
 	if len(fields) <= startTime || fields[state] == "Z" || fields[state] == "X" {
 		return Process{}, false
 	}
-	p := Process{PID: pid, IsWaitingForDisk: fields[state] == "D", IsRunnable: fields[state] == "R"}
+	p := Process{
+		PID: pid, IsWaitingForDisk: fields[state] == "D", IsRunnable: fields[state] == "R",
+		IsFrozen: fields[state] == "T" || fields[state] == "t", isSleeping: fields[state] == "S",
+	}
 	p.parent, _ = strconv.Atoi(fields[parent])
 	p.startTime, _ = strconv.ParseUint(fields[startTime], 10, 64)
 	return p, true
@@ -55,10 +60,9 @@ func (h *Host) IsWaitingForEvents(pid int) bool {
 		return err
 	})
 	name, _, _ := strings.Cut(string(kernelFunction), ".") // A compiler may add a suffix.
-	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	isSleeping := bytes.HasPrefix(stat[bytes.LastIndexByte(stat, ')')+1:], []byte(" S ")) // A frozen process is not.
+	p, _ := ReadProcess(pid)
 	eventWaits := []string{"ep_poll", "do_epoll_wait", "do_select", "poll_schedule_timeout"}
-	return isSleeping && slices.Contains(eventWaits, name)
+	return p.isSleeping && slices.Contains(eventWaits, name) // A frozen process does not count as sleeping.
 }
 
 // CountWakeups returns how often a process has gone to sleep, or 0 if it does not exist. The number stays the same

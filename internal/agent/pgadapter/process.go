@@ -1,19 +1,24 @@
 package pgadapter
 
 import (
-	"fmt"
 	"os"
 	"slices"
-	"strings"
 	"syscall"
+
+	"github.com/prometheus/procfs"
+
+	"matriarch/pgmanager/host"
 )
 
 // killSentinel kills a sentinel that does not answer. A sentinel that is only frozen could otherwise wake up later and
 // act on stale state. The PID may have been reused, so the process is killed only if its command line shows a sentinel
 // with the given socket.
 func killSentinel(pid int, socket string) {
-	args := strings.Split(readProcFile(pid, "cmdline"), "\x00")
-	if slices.Contains(args, "sentinel") && slices.Contains(args, socket) {
+	p, err := procfs.NewProc(pid)
+	if err != nil {
+		return
+	}
+	if args, _ := p.CmdLine(); slices.Contains(args, "sentinel") && slices.Contains(args, socket) {
 		_ = syscall.Kill(pid, syscall.SIGKILL)
 	}
 }
@@ -28,13 +33,6 @@ func reapSentinel(pid int) {
 
 // isFrozen reports whether a process exists and is stopped by a signal. It reads only /proc, because a disk may hang.
 func isFrozen(pid int) bool {
-	stat := readProcFile(pid, "stat")
-	i := strings.LastIndexByte(stat, ')') + 2 // The state follows the command name, which may contain any character.
-	return i > 1 && i < len(stat) && (stat[i] == 'T' || stat[i] == 't')
-}
-
-// readProcFile returns the contents of /proc/PID/name, or "" if the process does not exist.
-func readProcFile(pid int, name string) string {
-	contents, _ := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, name))
-	return string(contents)
+	p, _ := host.ReadProcess(pid)
+	return p.IsFrozen
 }
