@@ -505,7 +505,7 @@ var RelinkFailed = coded.Declare1(conditionCode("relink_failed", "action-fails")
 	return "the standby needs a clone, because it could not reuse its files after the major upgrade: " + string(cause)
 })
 
-// CommitsHang is reported by a primary whose commits have been in long waits for MaxCommitWait without a break.
+// CommitsHang is reported by a primary whose commits have been in a series of long waits for MaxCommitWait.
 var CommitsHang = coded.Declare1(conditionCode("commits_hang", "commits-hang"), func(waitsForDisk arg[bool]) string {
 	return fmt.Sprintf("commits have been waiting for %s for more than %s",
 		choose(waitsForDisk, "the primary's disk", "a synchronous standby"), FormatDuration(MaxCommitWait))

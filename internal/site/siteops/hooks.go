@@ -82,7 +82,7 @@ func describeHooks(ctx context.Context, r *ops.Runner, occasion string, nodes []
 		configured, hasAnswered := answers[n.ID]
 		due := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !slices.Contains(configured, key) })
 		if !hasAnswered {
-			due = []string{"unknown (no answer, or an older version)"}
+			due = []string{"unknown (no answer)"}
 		}
 		if hooks := strings.Join(due, ", "); hooks != "" {
 			namesByHooks[hooks] = append(namesByHooks[hooks], n.Name)
