@@ -267,6 +267,7 @@ func TestClusterOfFirstRelease(t *testing.T) {
 		}
 		first.Start()
 		c.Named("n2").Start()
+		c.WaitHealthy() // The stored state still names the stopped primary, which could not release its lease.
 		wantKeptData(t, 102)
 	})
 
