@@ -97,12 +97,11 @@ func (s *Starter) prepareStart(ctx context.Context) error {
 			return err
 		}
 	}
-	// A killed promotion has the newest history file, which hides the reservations below it.
-	if err := s.wal.RemoveFilesOfKilledPromotion(ctx, l); err != nil {
+	if err := s.repairWAL(ctx, l); err != nil {
 		return err
 	}
 	if err := errors.Join(settings.WriteMainConf(s.host), settings.RemoveMemberRules(s.host),
-		s.files.RaiseMinimalWALLevel(ctx), s.wal.RemoveReservations()); err != nil {
+		s.files.RaiseMinimalWALLevel(ctx)); err != nil {
 		return err
 	}
 	if err := s.unlogged.Preserve(ctx); err != nil {
@@ -113,4 +112,17 @@ func (s *Starter) prepareStart(ctx context.Context) error {
 	}
 	s.startup.CheckFiles(ctx)
 	return nil
+}
+
+// repairWAL cleans up after a promotion or a timeline switch that was interrupted.
+func (s *Starter) repairWAL(ctx context.Context, l host.LocalState) error {
+	control, err := s.host.ControlData(ctx)
+	if err != nil {
+		return err
+	}
+	// A killed promotion has the newest history file, which hides the reservations below it.
+	if err := s.wal.RemoveFilesOfKilledPromotion(control, l); err != nil {
+		return err
+	}
+	return errors.Join(s.wal.RemoveReservations(), s.wal.CompleteFirstSegment(control.SegmentSize))
 }

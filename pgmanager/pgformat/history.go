@@ -67,12 +67,15 @@ func ParseHistory(tl fsm.Timeline, content []byte) (History, error) {
 	return h, nil
 }
 
-// Parent returns the entry of the timeline that h.Timeline forked from.
+// Parent returns the entry of the timeline that h.Timeline forked from. It skips a timeline without WAL, which
+// PostgreSQL records if a standby is promoted exactly where its target timeline begins. Entries keeps such a timeline,
+// because a walsender looks for its segment.
 func (h History) Parent() (HistoryEntry, bool) {
 	if len(h.Entries) == 0 {
 		return HistoryEntry{}, false
 	}
-	return h.Entries[len(h.Entries)-1], true
+	fork := h.Entries[len(h.Entries)-1].End
+	return h.Entries[slices.IndexFunc(h.Entries, func(e HistoryEntry) bool { return e.End == fork })], true
 }
 
 // TimelinesBefore returns the history's timelines that begin before lsn, newest first. Recovery looks for a WAL segment

@@ -53,6 +53,20 @@ func RecordEnd(start fsm.LSN, segSize uint64, read ReadWAL) (end fsm.LSN, ok boo
 	return end, ok
 }
 
+// IntactEnd returns the end of the unbroken sequence of records with which a segment begins. It returns the segment's
+// start if there is no such record.
+func IntactEnd(start fsm.LSN, segSize uint64, read ReadWAL) fsm.LSN {
+	w := wal{segment: fsm.LSN(segSize), read: read}
+	if w.page = w.pageSize(start); w.page == 0 {
+		return start
+	}
+	first, ok := w.firstRecord(start)
+	if !ok {
+		return start
+	}
+	return w.walk(first)
+}
+
 // As in PostgreSQL's xlog_internal.h and xlogrecord.h, the same from version 9.5 on.
 const (
 	shortHeader = 24 // bytes in a page header

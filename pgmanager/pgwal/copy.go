@@ -69,6 +69,10 @@ func (d *Dir) writeChunk(c Chunk, data []byte) error {
 	if c.offset() == 0 { // PostgreSQL must never see a segment file that is too short.
 		return d.Host.ReplaceFile(d.pathOf(c), append(data, make([]byte, c.SegmentSize-c.Size)...))
 	}
+	return d.overwriteChunk(c, data)
+}
+
+func (d *Dir) overwriteChunk(c Chunk, data []byte) error {
 	return d.Host.Account.Do(func() error {
 		f, err := os.OpenFile(d.pathOf(c), os.O_RDWR, 0)
 		if err != nil {

@@ -66,11 +66,7 @@ func (d *Dir) RemoveReservations() error {
 //
 // A new timeline's segment without a history file is removed unread, because PostgreSQL makes that file durable before
 // it writes or receives WAL on the timeline.
-func (d *Dir) RemoveFilesOfKilledPromotion(ctx context.Context, l host.LocalState) error {
-	c, err := d.Host.ControlData(ctx)
-	if err != nil {
-		return err
-	}
+func (d *Dir) RemoveFilesOfKilledPromotion(c pgformat.ControlData, l host.LocalState) error {
 	lastUsed := max(c.LastTimeline(), l.Flushed.Timeline)
 	newest := d.NewestTimeline(math.MaxUint64, c.SegmentSize)
 	_, isRecorded := l.Lineage[newest]

@@ -65,6 +65,12 @@ func writeHistory(n *pgtest.Node, tl fsm.Timeline, last pgmanager.Observation) s
 	return pgformat.HistoryName(tl)
 }
 
+func readControlData(n *pgtest.Node) pgformat.ControlData {
+	control, err := n.Host.ControlData(n.Ctx())
+	n.Must(err)
+	return control
+}
+
 func segmentPath(n *pgtest.Node, tl fsm.Timeline, lsn fsm.LSN) string {
 	return n.Host.WALPath(pgformat.SegmentName(tl, lsn, 16<<20))
 }
@@ -103,9 +109,9 @@ func TestUsedTimelineKeepsItsSegments(t *testing.T) {
 	beginTimeline(p, last)
 
 	received := host.LocalState{Flushed: host.FlushRecord{Timeline: last.Timeline + 1}}
-	p.Must(p.WAL.RemoveFilesOfKilledPromotion(p.Ctx(), received))
+	p.Must(p.WAL.RemoveFilesOfKilledPromotion(readControlData(p), received))
 	require.FileExists(t, segmentPath(p, last.Timeline+1, last.Position), "a timeline that the server has received")
-	p.Must(p.WAL.RemoveFilesOfKilledPromotion(p.Ctx(), host.LocalState{}))
+	p.Must(p.WAL.RemoveFilesOfKilledPromotion(readControlData(p), host.LocalState{}))
 	require.FileExists(t, segmentPath(p, last.Timeline, last.Position), "the timeline of pg_control")
 	require.NoFileExists(t, segmentPath(p, last.Timeline+1, last.Position))
 }
@@ -154,7 +160,7 @@ func TestKilledPromotionLeavesNoHistoryFile(t *testing.T) {
 	p.Promote()
 
 	recorded := host.LocalState{Lineage: map[fsm.Timeline]fsm.Epoch{before.Timeline + 1: pgtest.Epoch(2)}}
-	s.Must(s.WAL.RemoveFilesOfKilledPromotion(s.Ctx(), recorded))
+	s.Must(s.WAL.RemoveFilesOfKilledPromotion(readControlData(s), recorded))
 	require.FileExists(t, s.Host.WALPath(name), "a timeline that the node has recorded")
 	s.Start()
 	s.Follow(p, pgtest.Epoch(2))
@@ -199,7 +205,7 @@ func TestPromotionWithWALKeepsItsFiles(t *testing.T) {
 	_, err = segment.WriteAt(make([]byte, 8), int64(before.Position%(16<<20)))
 	p.Must(err)
 
-	p.Must(p.WAL.RemoveFilesOfKilledPromotion(p.Ctx(), host.LocalState{}))
+	p.Must(p.WAL.RemoveFilesOfKilledPromotion(readControlData(p), host.LocalState{}))
 	require.FileExists(t, p.Host.WALPath(pgformat.HistoryName(before.Timeline+1)))
 	require.FileExists(t, segmentPath(p, before.Timeline+1, before.Position))
 }
@@ -213,7 +219,7 @@ func TestKilledPromotionWithDistantFork(t *testing.T) {
 	p.Must(os.WriteFile(p.Host.WALPath(pgformat.HistoryName(o.Timeline+1)), []byte(history), 0o644))
 	p.Must(os.Link(segmentPath(p, o.Timeline, o.Position), segmentPath(p, o.Timeline+1, o.Position)))
 
-	p.Must(p.WAL.RemoveFilesOfKilledPromotion(p.Ctx(), host.LocalState{}))
+	p.Must(p.WAL.RemoveFilesOfKilledPromotion(readControlData(p), host.LocalState{}))
 	require.FileExists(t, segmentPath(p, o.Timeline, o.Position))
 }
 

@@ -1,7 +1,9 @@
 package e2e
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -13,7 +15,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/fsm"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -207,4 +212,52 @@ func promoteManually(t *testing.T, n *cluster.Node, sql string) {
 	runPGTool(t, "", "psql", "-X", "-h", filepath.Join(n.Dir, "run"), "-p", "6432", "-U", "postgres", "-d",
 		cluster.Database, "-v", "ON_ERROR_STOP=1", "-c", sql)
 	runPGTool(t, "", "pg_ctl", "stop", "-w", "-m", "fast", "-D", n.DataDir())
+}
+
+// TestPrimaryLostDuringTimelineSwitch loses a restarted primary while its standbys receive the first segment of its new
+// timeline. They have no WAL of that timeline yet, but an incomplete second copy of the WAL before it.
+func TestPrimaryLostDuringTimelineSwitch(t *testing.T) {
+	const segmentSize, received = 16 << 20, 1 << 20
+	full.Only(t)
+	c, nodes := startThreeNodes(t)
+	old := c.WaitPrimary(0)
+	mustRun(t, old, "config", "set", "on_crash=restart")
+	old.Exec(cluster.Database, "SELECT pg_switch_wal()", "CREATE TABLE kept AS SELECT generate_series(1, 100000) AS n")
+	position := fsm.LSN(query[int64](t, old, "SELECT (pg_current_wal_lsn() - '0/0')::int8"))
+	timeline := c.GroupState(0).LastPromotion().Timeline
+	segmentPath := func(n *cluster.Node, tl fsm.Timeline) string {
+		return filepath.Join(n.DataDir(), host.WALDirName, pgformat.SegmentName(tl, position, segmentSize))
+	}
+	segment, err := os.ReadFile(segmentPath(old, timeline))
+	require.NoError(t, err)
+	clear(segment[received:])
+	standbys, inodes := others(nodes, old), map[*cluster.Node]uint64{}
+	for _, n := range standbys { // A walreceiver cannot continue a file that is read-only.
+		owner, err := os.Stat(n.DataDir())
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(segmentPath(n, timeline+1), segment, 0o400))
+		require.NoError(t, os.Chown(segmentPath(n, timeline+1), int(osuser.Owner(owner)), -1))
+		inodes[n] = inode(t, n.DataDir())
+	}
+
+	old.Kill9(cluster.Postmaster)
+	for _, n := range standbys {
+		c.Eventually(n.Name+" requests the new timeline", func() error {
+			log, err := os.ReadFile(filepath.Join(n.Dir, "postgresql.log"))
+			if !bytes.Contains(log, []byte(filepath.Base(segmentPath(n, timeline+1))+`": Permission denied`)) {
+				return errors.Join(err, errors.New("its walreceiver has not opened the segment"))
+			}
+			return nil
+		})
+	}
+	old.PowerOff()
+	for _, n := range standbys {
+		require.NoError(t, os.Chmod(segmentPath(n, timeline+1), 0o600))
+	}
+	waitNumber(c, c.WaitPrimary(0, old), "SELECT count(*) FROM kept", 100000)
+	old.Start()
+	c.WaitHealthy()
+	for _, n := range standbys {
+		require.Equal(t, inodes[n], inode(t, n.DataDir()), "%s was cloned", n.Name)
+	}
 }

@@ -56,6 +56,9 @@ func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 		case !o.InRecovery:
 			return agent.WALEnd{}, errors.New("PostgreSQL is not running as a standby")
 		case o.Receiver == nil:
+			if err := r.pg.WAL.CompleteFirstSegment(o.WALProgress().SegmentSize); err != nil {
+				return agent.WALEnd{}, err
+			}
 			tl, end, err := r.pg.WAL.FindEnd(o.WALProgress())
 			if err != nil {
 				return agent.WALEnd{}, err
