@@ -217,12 +217,14 @@ func promoteManually(t *testing.T, n *cluster.Node, sql string) {
 // TestPrimaryLostDuringTimelineSwitch loses a restarted primary while its standbys receive the first segment of its new
 // timeline. They have no WAL of that timeline yet, but an incomplete second copy of the WAL before it.
 func TestPrimaryLostDuringTimelineSwitch(t *testing.T) {
-	const segmentSize, received = 16 << 20, 1 << 20
+	const rows, received = 10000, 128 << 10 // The rows fill a third of the smallest segment of these tests.
 	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	old := c.WaitPrimary(0)
-	mustRun(t, old, "config", "set", "on_crash=restart")
-	old.Exec(cluster.Database, "SELECT pg_switch_wal()", "CREATE TABLE kept AS SELECT generate_series(1, 100000) AS n")
+	mustRun(t, old, "config", "set", "on_crash=stay")
+	old.Exec(cluster.Database, "SELECT pg_switch_wal()",
+		fmt.Sprintf("CREATE TABLE kept AS SELECT generate_series(1, %d)", rows))
+	segmentSize := uint64(query[int64](t, old, "SELECT pg_size_bytes(current_setting('wal_segment_size'))"))
 	position := fsm.LSN(query[int64](t, old, "SELECT (pg_current_wal_lsn() - '0/0')::int8"))
 	timeline := c.GroupState(0).LastPromotion().Timeline
 	segmentPath := func(n *cluster.Node, tl fsm.Timeline) string {
@@ -254,7 +256,7 @@ func TestPrimaryLostDuringTimelineSwitch(t *testing.T) {
 	for _, n := range standbys {
 		require.NoError(t, os.Chmod(segmentPath(n, timeline+1), 0o600))
 	}
-	waitNumber(c, c.WaitPrimary(0, old), "SELECT count(*) FROM kept", 100000)
+	waitNumber(c, c.WaitPrimary(0, old), "SELECT count(*) FROM kept", rows)
 	old.Start()
 	c.WaitHealthy()
 	for _, n := range standbys {
