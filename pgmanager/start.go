@@ -124,5 +124,8 @@ func (s *Starter) repairWAL(ctx context.Context, l host.LocalState) error {
 	if err := s.wal.RemoveFilesOfKilledPromotion(control, l); err != nil {
 		return err
 	}
-	return errors.Join(s.wal.RemoveReservations(), s.wal.CompleteFirstSegment(control.SegmentSize))
+	if err := s.wal.CompleteFirstSegment(control.SegmentSize); err != nil { // A primary can still send that WAL.
+		s.host.Log.Warn("starting PostgreSQL without a check of its newest timeline", "error", err)
+	}
+	return s.wal.RemoveReservations()
 }

@@ -146,7 +146,14 @@ func (ad *Adopter) Promote(ctx context.Context, a Adoption, detachSQL string) (e
 		a.Running = false
 	}
 	if a.IsStandby {
-		_, err := h.EditFile(h.DataPath(host.AutoConfName), func(conf []byte) []byte {
+		control, err := h.ControlData(ctx)
+		if err != nil {
+			return err
+		}
+		if err := ad.WAL.CompleteFirstSegment(control.SegmentSize); err != nil {
+			return err
+		}
+		_, err = h.EditFile(h.DataPath(host.AutoConfName), func(conf []byte) []byte {
 			return append(conf, isolatingSettings...)
 		})
 		err = errors.Join(err, h.ReplaceFile(h.DataPath(promotionMarker), nil),

@@ -69,16 +69,16 @@ func (d *Dir) writeChunk(c Chunk, data []byte) error {
 	if c.offset() == 0 { // PostgreSQL must never see a segment file that is too short.
 		return d.Host.ReplaceFile(d.pathOf(c), append(data, make([]byte, c.SegmentSize-c.Size)...))
 	}
-	return d.overwriteChunk(c, data)
+	return d.overwrite(d.pathOf(c), c.offset(), data)
 }
 
-func (d *Dir) overwriteChunk(c Chunk, data []byte) error {
+func (d *Dir) overwrite(path string, offset uint64, data []byte) error {
 	return d.Host.Account.Do(func() error {
-		f, err := os.OpenFile(d.pathOf(c), os.O_RDWR, 0)
+		f, err := os.OpenFile(path, os.O_RDWR, 0)
 		if err != nil {
 			return err
 		}
-		_, err = f.WriteAt(data, int64(c.offset()))
+		_, err = f.WriteAt(data, int64(offset))
 		return errors.Join(err, f.Sync(), f.Close())
 	})
 }

@@ -2,6 +2,7 @@ package pgwal
 
 import (
 	"bytes"
+	"errors"
 	"io/fs"
 	"math"
 	"os"
@@ -15,7 +16,7 @@ import (
 //
 // That segment begins with a copy of the parent timeline's WAL, which a standby receives a second time. Recovery
 // prefers it to the parent's segment, so an incomplete copy hides WAL that the standby has acknowledged, and makes a
-// promotion panic. The missing bytes are taken from the parent's segment. No valid record is overwritten.
+// promotion panic. The bytes before the fork are taken from the parent's segment, if all its records are valid.
 func (d *Dir) CompleteFirstSegment(segmentSize uint64) (err error) {
 	defer errutil.WrapResult(&err, "could not complete the first WAL segment of the newest timeline")
 	h, err := d.ReadHistory(d.NewestTimeline(math.MaxUint64, segmentSize))
@@ -25,28 +26,23 @@ func (d *Dir) CompleteFirstSegment(segmentSize uint64) (err error) {
 	}
 	fork := parent.End
 	start := fork - fork%fsm.LSN(segmentSize)
-	original, copied := d.openSegment(parent.Timeline, start, segmentSize), d.openSegment(h.Timeline, start, segmentSize)
+	original := d.openSegment(parent.Timeline, start, segmentSize)
 	defer original.Close()
+	copied := d.openSegment(h.Timeline, start, segmentSize)
 	defer copied.Close()
 
-	// A stream is written in order, so the last bytes before the fork spare almost every call the scan of the records.
-	const tailSize = 8 << 10
-	tail := fork - min(tailSize, fork-start)
-	want, got := make([]byte, fork-tail), make([]byte, fork-tail)
-	if !original.Read(tail, want) || !copied.Read(tail, got) || bytes.Equal(want, got) {
-		return nil
-	}
-	gap := pgformat.IntactEnd(start, segmentSize, copied.ReadBuffered)
-	if gap >= fork || pgformat.IntactEnd(start, segmentSize, original.ReadBuffered) < fork {
-		return nil
-	}
-	missing := make([]byte, fork-gap)
-	if !original.Read(gap, missing) {
+	if !original.Read(start, nil) { // Usually a checkpoint has long removed the parent's segment.
 		return original.Err
 	}
-	d.Host.Log.Info("completing a WAL segment whose stream has ended before the fork of its timeline",
-		"timeline", h.Timeline, "from", gap, "to", fork)
-	return d.overwriteChunk(Chunk{Timeline: h.Timeline, Start: gap, SegmentSize: segmentSize}, missing)
+	want, got := make([]byte, fork-start), make([]byte, fork-start)
+	if !original.Read(start, want) || !copied.Read(start, got) || bytes.Equal(want, got) ||
+		pgformat.IntactEnd(start, segmentSize, original.ReadBuffered) < fork ||
+		pgformat.IntactEnd(start, segmentSize, copied.ReadBuffered) > fork {
+		return errors.Join(original.Err, copied.Err)
+	}
+	name := pgformat.SegmentName(h.Timeline, start, segmentSize)
+	d.Host.Log.Info("completing a WAL segment whose stream has ended before the fork of its timeline", "segment", name)
+	return d.overwrite(d.Host.WALPath(name), 0, want)
 }
 
 // openSegment returns a reader of one segment file.

@@ -38,11 +38,13 @@ func TestCompleteFirstSegment(t *testing.T) {
 	atFork := int(fork % segmentSize)
 	cut := func(size int) []byte { return slices.Concat(whole[:size], make([]byte, segmentSize-size)) }
 	recycled := slices.Concat(whole[:8192], whole[:atFork-8192], cut(0)[atFork:]) // Its pages have other addresses.
+	holed := slices.Concat(whole[:8192], make([]byte, 8192), cut(atFork)[2*8192:])
 	for name, c := range map[string]struct{ parent, received, want []byte }{
 		"nothing is received":     {cut(atFork), cut(0), cut(atFork)},
 		"half is received":        {cut(atFork), cut(atFork / 2), cut(atFork)},
 		"the last record is torn": {cut(atFork), cut(atFork - 100), cut(atFork)},
 		"the file is recycled":    {cut(atFork), recycled, cut(atFork)},
+		"a power cut left a hole": {cut(atFork), holed, cut(atFork)},
 		"the timeline has begun":  {cut(atFork), whole, whole},
 		"the parent is short":     {cut(atFork / 2), whole, whole},
 		"both are short":          {cut(atFork - 100), cut(atFork / 2), cut(atFork / 2)},

@@ -339,6 +339,13 @@ func (ob *Observer) SummarizeWAL(ctx context.Context) (decide.WALSummary, error)
 	if local.Damage != "" { // Unlike a member without data, this member may have commits that no other member has.
 		return decide.WALSummary{}, errors.New(local.Damage)
 	}
+	control, err := ob.pg.Host.ControlData(ctx)
+	if err != nil {
+		return decide.WALSummary{}, err
+	}
+	if err := ob.pg.WAL.CompleteFirstSegment(control.SegmentSize); err != nil {
+		return decide.WALSummary{}, err
+	}
 	wal, err := ob.pg.WAL.Summarize(ctx)
 	if err != nil {
 		return decide.WALSummary{}, err

@@ -37,7 +37,7 @@ type Replayer struct {
 // FindWALEnd waits until the walreceiver has exited, and returns the end of the WAL on the standby's disk. It does not
 // wait for replay to reach that position, because a promotion replays all WAL on disk anyway. The exception is WAL that
 // an idle startup process does not replay, because the WAL is invalid or the process is suspended. In that case
-// FindWALEnd returns the replay position.
+// FindWALEnd returns the replay position. It first repairs what an interrupted timeline switch has left in pg_wal.
 func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	if _, err := r.observeReachable(ctx); err != nil { // A long start must not use up firstCheckLimit.
 		return agent.WALEnd{}, err
