@@ -57,7 +57,8 @@ func RecordEnd(start fsm.LSN, segSize uint64, read ReadWAL) (end fsm.LSN, ok boo
 // start if there is no such record.
 func IntactEnd(start fsm.LSN, segSize uint64, read ReadWAL) fsm.LSN {
 	w := wal{segment: fsm.LSN(segSize), read: read}
-	if w.page = w.pageSize(start); w.page == 0 {
+	w.page = w.pageSize(start)
+	if w.page == 0 {
 		return start
 	}
 	first, ok := w.firstRecord(start)
