@@ -56,16 +56,22 @@ func RecordEnd(start fsm.LSN, segSize uint64, read ReadWAL) (end fsm.LSN, ok boo
 // IntactEnd returns the end of the unbroken sequence of records with which a segment begins. It returns the segment's
 // start if there is no such record.
 func IntactEnd(start fsm.LSN, segSize uint64, read ReadWAL) fsm.LSN {
-	w := wal{segment: fsm.LSN(segSize), read: read}
-	w.page = w.pageSize(start)
-	if w.page == 0 {
-		return start
-	}
-	first, ok := w.firstRecord(start)
+	w, first, ok := openSegment(start, segSize, read)
 	if !ok {
 		return start
 	}
 	return w.walk(first)
+}
+
+// openSegment reads the page size from a segment's header, and finds the first record that begins in the segment.
+func openSegment(start fsm.LSN, segSize uint64, read ReadWAL) (w wal, first fsm.LSN, ok bool) {
+	w = wal{segment: fsm.LSN(segSize), read: read}
+	w.page = w.pageSize(start)
+	if w.page == 0 {
+		return w, 0, false
+	}
+	first, ok = w.firstRecord(start)
+	return w, first, ok
 }
 
 // As in PostgreSQL's xlog_internal.h and xlogrecord.h, the same from version 9.5 on.

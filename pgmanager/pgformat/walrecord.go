@@ -136,12 +136,7 @@ func (r walRecord) changesSharedCatalog() bool {
 // WAL segment. The result is zero if there is no such record. start is the position of the segment's first byte.
 func LastTimestamp(start fsm.LSN, segmentSize uint64, read ReadWAL) (last time.Time) {
 	end := start + fsm.LSN(segmentSize)
-	w := wal{segment: fsm.LSN(segmentSize), read: func(at fsm.LSN, b []byte) bool { return at < end && read(at, b) }}
-	w.page = w.pageSize(start)
-	if w.page == 0 {
-		return last
-	}
-	first, ok := w.firstRecord(start)
+	w, first, ok := openSegment(start, segmentSize, func(at fsm.LSN, b []byte) bool { return at < end && read(at, b) })
 	if !ok {
 		return last
 	}
