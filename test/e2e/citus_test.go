@@ -44,10 +44,14 @@ func withWorkers(t *testing.T, prepare ...func(*cluster.Cluster)) *cluster.Clust
 	for _, f := range prepare {
 		f(c)
 	}
-	c.Bootstrap("c1")
+	coordinator := c.Bootstrap("c1")
 	c.Join(0, "c2")
 	c.Join(1, "a1")
-	c.Join(2, "b1", "b2")
+	c.Join(2, "b1")
+	// Group 1 has no standby, so it takes shards only if it is registered before group 2 has one.
+	c.WaitHealthy()
+	waitMetadataInSync(c, coordinator)
+	c.Join(2, "b2")
 	c.WaitHealthy()
 	return c
 }
