@@ -48,6 +48,8 @@ type ReadLeaseView struct {
 	StoppedEpoch fsm.Epoch     // StoppedEpoch is the last epoch with the action Stop.
 	Left         time.Duration // Left is the remaining time of the read lease for Sentinel.Epoch.
 	IsSuspended  bool
+	// StandbysStoppedFor is the time since too many standbys for a renewal refused a connection. A renewal resets it.
+	StandbysStoppedFor time.Duration
 }
 
 // ReadLeaseAction says what a node does about its read lease. The zero value lets PostgreSQL run.
@@ -55,7 +57,12 @@ type ReadLeaseAction struct {
 	AskStandbys bool
 	Suspend     bool
 	Stop        bool // Stop implies Suspend. The server never continues in this epoch.
+	ShutDown    bool // ShutDown implies Suspend. The server continues only to shut down cleanly.
 }
+
+// stoppedStandbyGrace is how long a suspended primary waits for standbys that have stopped. A node that has crashed is
+// restarted sooner.
+const stoppedStandbyGrace = 5 * time.Second
 
 // ReadLeaseRules decide whether a primary may answer queries. The first matching rule applies, and the last rule always
 // matches.
@@ -100,6 +107,13 @@ var ReadLeaseRules = []Rule[ReadLeaseView, ReadLeaseAction]{
 		Why:    "the Raft leader does not answer, but no election can succeed without these standbys",
 		When:   func(v ReadLeaseView) bool { return v.Left > 0 },
 		Action: ReadLeaseAction{AskStandbys: true},
+	},
+	{
+		ID: "Q80", Name: "the rest of the cluster has stopped",
+		Why: "fencing would empty the unlogged tables, and Citus on another node cannot shut down while it waits " +
+			"for a suspended server",
+		When:   func(v ReadLeaseView) bool { return v.StandbysStoppedFor >= stoppedStandbyGrace },
+		Action: ReadLeaseAction{Suspend: true, ShutDown: true},
 	},
 	{
 		ID: "Q90", Name: "suspend the primary",

@@ -34,6 +34,10 @@ func TestReadLease(t *testing.T) {
 		"a new agent finds it suspended": {
 			func(v *ReadLeaseView) { v.Group, v.IsSuspended = fsm.Group{}, true }, ReadLeaseAction{Suspend: true},
 		},
+		"the standbys have just stopped": {func(v *ReadLeaseView) { v.StandbysStoppedFor = time.Second }, suspend},
+		"the standbys stay stopped": {
+			func(v *ReadLeaseView) { v.StandbysStoppedFor = time.Minute }, ReadLeaseAction{Suspend: true, ShutDown: true},
+		},
 		"revoked in the state":  {func(v *ReadLeaseView) { v.Group.Lease, v.Left = revoked, time.Minute }, stop},
 		"revoked in the answer": {func(v *ReadLeaseView) { v.LeaderLease, v.Left = revoked, time.Minute }, stop},
 		"an old leader answers": {func(v *ReadLeaseView) { v.StoppedEpoch, v.Left = ep(1), time.Minute }, stop},

@@ -146,7 +146,7 @@ func New(cfg Config) *Agent {
 	e.advertised = cfg.Advertised
 	urgentReport := poll.NewSignal()
 	reads := &readLeaseKeeper{
-		env: e, peers: cfg.Peers, stop: stop.stopImmediately, urgentReport: urgentReport, wake: poll.NewSignal(),
+		env: e, peers: cfg.Peers, stop: stop.stop, urgentReport: urgentReport, wake: poll.NewSignal(),
 	}
 	checker := &health.Checker{
 		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,

@@ -1,9 +1,12 @@
 package agent
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"matriarch/consensus/lease"
@@ -20,15 +23,16 @@ const readLeaseRetryInterval = 200 * time.Millisecond
 type readLeaseKeeper struct {
 	*env
 	peers        Peers
-	stop         func(context.Context) error // stops PostgreSQL immediately
+	stop         func(ctx context.Context, immediate bool) error
 	urgentReport poll.Signal
 	wake         poll.Signal
 
 	mu           sync.Mutex
-	epoch        fsm.Epoch   // the epoch of the newest read lease
-	until        lease.Stamp // when the primary must be suspended
-	leaderLease  fsm.Lease   // from the Raft leader's last answer
-	stoppedEpoch fsm.Epoch   // the last epoch whose primary was suspended for good
+	epoch        fsm.Epoch    // the epoch of the newest read lease
+	until        lease.Stamp  // when the primary must be suspended
+	leaderLease  fsm.Lease    // from the Raft leader's last answer
+	stoppedEpoch fsm.Epoch    // the last epoch whose primary was suspended for good
+	refusedAt    *lease.Stamp // when the ports of too many standbys were first closed; nil after a renewal
 }
 
 // adoptServer begins with the server as an earlier agent has left it. A primary that runs gets one TTL, in which this
@@ -54,6 +58,8 @@ func (k *readLeaseKeeper) run(ctx context.Context) {
 			k.log.Warn("could not suspend or continue PostgreSQL's processes", "error", err)
 		} else if action.Stop {
 			k.giveUp(ctx, v.Sentinel.Epoch)
+		} else if action.ShutDown {
+			k.shutDown(ctx)
 		}
 		if action.AskStandbys {
 			requests.Go(func() { k.askStandbys(ctx, sentAt, v) })
@@ -77,6 +83,9 @@ func (k *readLeaseKeeper) observe() decide.ReadLeaseView {
 	v.LeaderLease, v.StoppedEpoch = k.leaderLease, k.stoppedEpoch
 	if k.epoch == status.Epoch {
 		v.Left = now.Until(k.until)
+		if k.refusedAt != nil {
+			v.StandbysStoppedFor = k.refusedAt.Until(now)
+		}
 	}
 	return v
 }
@@ -121,7 +130,19 @@ func (k *readLeaseKeeper) giveUp(ctx context.Context, e fsm.Epoch) {
 	k.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
-	_ = k.stop(ctx) // The main loop fences the server too, and reports a failure.
+	_ = k.stop(ctx, true) // The main loop fences the server too, and reports a failure.
+}
+
+// shutDown ends a suspended primary with a fast shutdown. The sentinel fences it if that outlasts the lease.
+func (k *readLeaseKeeper) shutDown(ctx context.Context) {
+	k.log.Info("shutting down the suspended primary, because its standbys have stopped and no Raft leader answers")
+	err := k.sentinel.ResumeServerForShutdown()
+	if err == nil {
+		err = k.stop(ctx, false)
+	}
+	if err != nil && ctx.Err() == nil {
+		k.log.Warn("could not shut down the suspended primary", "error", err)
+	}
 }
 
 // getStoppedEpoch returns the last epoch whose primary will answer no more queries.
@@ -136,16 +157,25 @@ func (k *readLeaseKeeper) getStoppedEpoch() fsm.Epoch {
 func (k *readLeaseKeeper) askStandbys(ctx context.Context, sentAt lease.Stamp, v decide.ReadLeaseView) {
 	request := decide.ReadLeaseRequest{Epoch: v.Sentinel.Epoch, TTL: decide.ReadLeaseTTL(v.State.Cluster.Settings)}
 	set := v.Group.Sync.Target()
-	var grants atomic.Int32
+	var grants, closedPorts atomic.Int32
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	for _, id := range set.S {
 		calls.Go(func() {
-			if k.peers.RequestReadLease(ctx, v.State.Nodes[id], request) == nil && int(grants.Add(1)) == set.K {
+			switch err := k.peers.RequestReadLease(ctx, v.State.Nodes[id], request); {
+			case err == nil && int(grants.Add(1)) == set.K:
 				k.renew(request.Epoch, sentAt, request.TTL)
+			case errors.Is(err, syscall.ECONNREFUSED) && len(set.S)-int(closedPorts.Add(1)) < set.K:
+				k.noteStandbysStopped(sentAt)
 			}
 		})
 	}
+}
+
+func (k *readLeaseKeeper) noteStandbysStopped(at lease.Stamp) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.refusedAt = cmp.Or(k.refusedAt, &at)
 }
 
 // onKeepaliveAnswer processes the Raft leader's answer to a keepalive that was sent at the given time.
@@ -163,6 +193,6 @@ func (k *readLeaseKeeper) renew(e fsm.Epoch, sentAt lease.Stamp, ttl time.Durati
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.epoch.Less(e) || k.epoch == e && k.until.Until(until) > 0 {
-		k.epoch, k.until = e, until
+		k.epoch, k.until, k.refusedAt = e, until, nil
 	}
 }

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"slices"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -53,6 +54,38 @@ func TestPrimaryIsSuspendedUntilItsReadLeaseIsRenewed(t *testing.T) {
 		require.Zero(b.t, b.agent.Fault())
 		require.Zero(b.t, b.count("stop"))
 	})
+}
+
+func TestPrimaryShutsDownAfterItsStandbys(t *testing.T) {
+	for name, c := range map[string]struct {
+		k         int
+		errorOfC  error
+		shutsDown bool
+	}{
+		"both have stopped":               {1, syscall.ECONNREFUSED, true},
+		"one may only be cut off":         {1, errSilent, false},
+		"a renewal needs the stopped one": {2, errSilent, true},
+	} {
+		withAgent(t, "a", asSyncPrimary(c.k), func(b *fixture) {
+			b.update(func() {
+				b.hooks["read-lease-b"] = func(context.Context) error { return syscall.ECONNREFUSED }
+				b.hooks["read-lease-c"] = func(context.Context) error { return c.errorOfC }
+			})
+			for range 3 { // Each renewal starts the wait again.
+				b.setLeaderSilent(true)
+				time.Sleep(4 * time.Second)
+				b.setLeaderSilent(false)
+				time.Sleep(2 * time.Second)
+			}
+			require.Zero(b.t, b.count("resume-for-shutdown"), name)
+			b.setLeaderSilent(true)
+			time.Sleep(10 * time.Second)
+			require.Equal(b.t, c.shutsDown, b.count("stop") > 0, name)
+			if c.shutsDown {
+				b.assertOrder("resume-for-shutdown", "stop immediate=false")
+			}
+		})
+	}
 }
 
 func TestReadLeaseNeedsAsManyStandbysAsACommit(t *testing.T) {

@@ -121,19 +121,26 @@ func TestSuspendedPrimaryStopsCleanly(t *testing.T) {
 	c.WaitHealthy()
 	p := c.WaitPrimary(0)
 	p.Exec(cluster.Database, "CREATE UNLOGGED TABLE kept AS SELECT 1 AS n")
-	for _, n := range others(nodes, p) {
-		n.Interrupt()
-	}
-	c.Eventually("the primary is suspended", func() error {
-		if !strings.Contains(p.Log(), "primary is suspended") {
-			return errors.New("its log does not say so")
+	for _, isLate := range []bool{false, true} { // A late operator finds PostgreSQL shut down already.
+		p = c.WaitPrimary(0)
+		logged := len(p.Log())
+		for _, n := range others(nodes, p) {
+			n.Interrupt()
 		}
-		return nil
-	})
-	p.Interrupt()
-	for _, n := range append([]*cluster.Node{p}, others(nodes, p)...) {
-		n.Start()
+		c.Eventually("the primary is suspended", func() error {
+			if !strings.Contains(p.Log()[logged:], "primary is suspended") {
+				return errors.New("its log does not say so")
+			}
+			return nil
+		})
+		if isLate {
+			waitPostgresExit(c, p)
+		}
+		p.Interrupt()
+		for _, n := range append([]*cluster.Node{p}, others(nodes, p)...) {
+			n.Start()
+		}
+		c.WaitHealthy()
+		wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM kept", 1)
 	}
-	c.WaitHealthy()
-	wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM kept", 1)
 }

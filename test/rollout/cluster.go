@@ -14,7 +14,8 @@ import (
 // cleanStopScript stops a node and verifies that it shut down cleanly.
 const cleanStopScript = `systemctl stop matriarch && ` + noProcessesScript +
 	` && test "$(systemctl show -p Result --value matriarch)" = success` +
-	` && tail -n 1 /var/lib/matriarch/postgresql.log | grep -q 'database system is shut down'`
+	` && tail -n 1 /var/lib/matriarch/postgresql.log | grep -q 'database system is shut down'` +
+	` && ! tail -n 3 /var/lib/matriarch/postgresql.log | grep 'immediate shutdown' >&2`
 
 // inSequence calls do for one host at a time, and returns the duration of the slowest call.
 func inSequence(hosts []*host, do func(*host) error) (longest time.Duration, err error) {
