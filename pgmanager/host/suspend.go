@@ -20,14 +20,15 @@ func (h *Host) Resume(postmaster int) error {
 	return errors.Join(signalChildren(postmaster, syscall.SIGCONT), h.signalPostmaster(postmaster, syscall.SIGCONT))
 }
 
-// ResumeForShutdown continues a suspended server with a fast shutdown. The backends get their signal before they
-// continue, so they do not answer the queries that have arrived meanwhile.
+// ResumeForShutdown continues a suspended server with a fast shutdown. All children get SIGTERM before they
+// continue, so that no session answers a query that has arrived meanwhile, and no walsender delays the shutdown. The
+// processes that the shutdown checkpoint needs ignore that signal. ResumeForShutdown accesses no disk.
 func (h *Host) ResumeForShutdown(postmaster int) error {
 	if err := h.signalPostmaster(postmaster, syscall.SIGINT); err != nil {
 		return err
 	}
-	for _, pid := range h.ListBackends() {
-		_ = syscall.Kill(pid, syscall.SIGTERM) // The postmaster repeats this signal.
+	if err := signalChildren(postmaster, syscall.SIGTERM); err != nil {
+		return err
 	}
 	return h.Resume(postmaster)
 }
@@ -44,7 +45,9 @@ func (h *Host) signalPostmaster(pid int, signal syscall.Signal) error {
 func signalChildren(parent int, signal syscall.Signal) error {
 	children, err := ListChildren(parent)
 	for _, child := range children {
-		err = errors.Join(err, syscall.Kill(child.PID, signal))
+		if killErr := syscall.Kill(child.PID, signal); !errors.Is(killErr, syscall.ESRCH) {
+			err = errors.Join(err, killErr)
+		}
 	}
 	return err
 }

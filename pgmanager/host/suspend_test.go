@@ -16,11 +16,11 @@ import (
 )
 
 // queryWhileSuspended suspends a new server, sends a query in an older session, and calls resume. It returns the
-// query's error.
+// query's error. The session's process title resembles that of PostgreSQL's logger.
 func queryWhileSuspended(t *testing.T, resume func(n *pgtest.Node, postmaster int) error) error {
 	n := pgtest.Primary(t)
-	n.SQL("CREATE ROLE shop LOGIN PASSWORD 'secret'")
-	conn, err := pgx.Connect(n.Ctx(), fmt.Sprintf("host=%s port=%d dbname=postgres user=shop password=secret",
+	n.SQL("CREATE ROLE logger LOGIN PASSWORD 'secret'")
+	conn, err := pgx.Connect(n.Ctx(), fmt.Sprintf("host=%s port=%d dbname=postgres user=logger password=secret",
 		n.Host.Address, n.Host.Port))
 	require.NoError(t, err)
 	defer pgxutil.Close(conn)
