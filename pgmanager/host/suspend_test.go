@@ -52,7 +52,7 @@ func TestShutdownOfSuspendedServerAnswersNoQuery(t *testing.T) {
 func TestShutdownOfSuspendedServerArchivesTheLastSegment(t *testing.T) {
 	n := pgtest.NewForeignNode(t, "archive_mode = on", "archive_command = 'true'")
 	n.StartUnmanaged()
-	n.SQLAsOwner("CREATE TABLE orders ()")
+	n.SQLAsOwner("CREATE TABLE public.orders ()")
 	segment := n.SQLAsOwner("SELECT pg_walfile_name(pg_current_wal_lsn())")
 	postmaster, _ := n.Host.Postmaster.Running()
 
