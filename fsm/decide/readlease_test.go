@@ -36,7 +36,8 @@ func TestReadLease(t *testing.T) {
 		},
 		"the standbys have just stopped": {func(v *ReadLeaseView) { v.StandbysStoppedFor = time.Second }, suspend},
 		"the standbys stay stopped": {
-			func(v *ReadLeaseView) { v.StandbysStoppedFor = time.Minute }, ReadLeaseAction{Suspend: true, ShutDown: true},
+			func(v *ReadLeaseView) { v.StandbysStoppedFor = time.Minute },
+			ReadLeaseAction{Suspend: true, ShutDown: true},
 		},
 		"revoked in the state":  {func(v *ReadLeaseView) { v.Group.Lease, v.Left = revoked, time.Minute }, stop},
 		"revoked in the answer": {func(v *ReadLeaseView) { v.LeaderLease, v.Left = revoked, time.Minute }, stop},
