@@ -88,6 +88,35 @@ func TestPrimaryShutsDownAfterItsStandbys(t *testing.T) {
 	}
 }
 
+func TestSlowShutdownOfSuspendedPrimaryIsLimitedOnceALeaderAnswers(t *testing.T) {
+	for _, leaderReturns := range []bool{true, false} {
+		withAgent(t, "a", func(b *fixture) {
+			asSyncPrimary(1)(b)
+			b.updateGroup(func(g *fsm.Group) { g.Lease.TTL = time.Minute })
+		}, func(b *fixture) {
+			begun := make(chan struct{})
+			b.update(func() {
+				b.hooks["stop"] = hang
+				b.hooks["read-lease-b"] = func(context.Context) error { return syscall.ECONNREFUSED }
+				b.hooks["read-lease-c"] = b.hooks["read-lease-b"]
+				b.hooks["resume-for-shutdown"] = func(context.Context) error { close(begun); return nil }
+			})
+			b.setLeaderSilent(true)
+			<-begun
+			b.setLeaderSilent(!leaderReturns)
+			isImmediate := func() bool {
+				b.mu.Lock()
+				defer b.mu.Unlock()
+				return slices.Contains(b.calls, "stop immediate=true")
+			}
+			time.Sleep(decide.RestartCheckpointLimit - time.Second)
+			require.False(b.t, isImmediate())
+			time.Sleep(2 * time.Second)
+			require.Equal(b.t, leaderReturns, isImmediate())
+		})
+	}
+}
+
 func TestReadLeaseNeedsAsManyStandbysAsACommit(t *testing.T) {
 	for k, isSuspended := range map[int]bool{1: false, 2: true} {
 		withAgent(t, "a", asSyncPrimary(k), func(b *fixture) {
