@@ -14,6 +14,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"matriarch/internal/util/limit"
 )
 
 const (
@@ -76,7 +78,9 @@ func NewRPCServer(log *slog.Logger) *RPCServer {
 func Register[Req, Resp any](
 	s *RPCServer, name string, fn func(ctx context.Context, from Peer, req Req) (Resp, error),
 ) {
-	e := &endpoint{name: name, log: s.log, limit: MaxRequest}
+	e, failures := &endpoint{name: name, log: s.log, limit: MaxRequest}, &limit.LogRate{}
+	// A proxy repeats a failing call for each waiting client. Every caller gets the error itself.
+	e.mayLogFailure = func() bool { return failures.Allow(name) }
 	e.call = func(ctx context.Context, c net.Conn, body []byte) (any, error) {
 		from, ok := PeerOf(c)
 		if !ok {

@@ -294,3 +294,16 @@ func TestRPCAfterResetAndServerKill(t *testing.T) {
 		require.Error(t, err, "a killed server answered")
 	})
 }
+
+func TestRepeatedFailureIsLoggedOnceAMinute(t *testing.T) {
+	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
+		Register(b.srv, "fail", func(context.Context, Peer, struct{}) (struct{}, error) {
+			return struct{}{}, errors.New("the server is starting")
+		})
+		for range 90 {
+			require.ErrorContains(t, b.client.Call(t.Context(), addrS, nodeS, "fail", struct{}{}, nil), "is starting")
+			time.Sleep(time.Second)
+		}
+		require.Equal(t, 2, strings.Count(b.logs.String(), "request failed"))
+	})
+}
