@@ -38,6 +38,8 @@ func TestCompose(t *testing.T) {
 	defer c.saveLogs()
 	began := time.Now()
 	runCommand(t, compose("up", "-d")...)
+	c.matriarch(t, "container", "wait")
+	c.migrate(t, "app", "SELECT")
 	c.awaitHealthy(t)
 	t.Logf("healthy %.1f s after 'up'", time.Since(began).Seconds())
 	c.createTable(t)

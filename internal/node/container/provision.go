@@ -77,7 +77,12 @@ func (e *entryPoint) provision(ctx context.Context) {
 
 const provisionStep = "apply the declaration and the password"
 
-var errNotApplied = errors.New("the declaration is not applied yet: see the log of the coordinator's primary")
+var (
+	errNotApplied = errors.New("the declaration is not applied yet: see the log of the coordinator's primary")
+	// errPasswordsPending asks for another pass, because the first passwords, and those of a new database, are set
+	// only after the declaration.
+	errPasswordsPending = errors.New("the declaration is applied, and the passwords are set next")
+)
 
 // reportFiles publishes which files this container has. The argument obstacle says why they are not in effect.
 func (e *entryPoint) reportFiles(env Environment, obstacle error) {
@@ -138,7 +143,9 @@ func (p *provisioner) applyDeclaration(ctx context.Context, r *ops.Runner, statu
 	err = p.applier.Apply(ctx, r, status, d)
 	if err == nil {
 		p.log.Info("applied the declaration")
-	} else if ops.IsError[declaration.FailedError](err) {
+		return errPasswordsPending
+	}
+	if ops.IsError[declaration.FailedError](err) {
 		p.failure, p.retryAt = err, time.Now().Add(failureBackoff)
 	}
 	return err
