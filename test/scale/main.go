@@ -25,18 +25,16 @@ const (
 
 // results holds the measurements for one cluster size.
 type results struct {
-	Nodes      int       `json:"nodes"`
-	Groups     int       `json:"groups"`
-	CPU        float64   `json:"leader_cpu_ms_per_s"`
-	Memory     float64   `json:"leader_memory_mb"`
-	Bytes      float64   `json:"leader_kb_per_s"`
-	TickMedian float64   `json:"tick_median_ms"`
-	TickP99    float64   `json:"tick_p99_ms"`
-	Node       float64   `json:"node_cpu_ms_per_s"` // the average of the non-voters that are measured
-	One        float64   `json:"grant_after_one_ms"`
-	Many       latencies `json:"grant_after_many_ms"`
-	Renewed    latencies `json:"renewed_after_leader_ms"`
-	Load       string    `json:"load"`
+	Nodes   int       `json:"nodes"`
+	Groups  int       `json:"groups"`
+	CPU     float64   `json:"leader_cpu_ms_per_s"`
+	Memory  float64   `json:"leader_memory_mb"`
+	Bytes   float64   `json:"leader_kb_per_s"`
+	Node    float64   `json:"node_cpu_ms_per_s"` // the average of the non-voters that are measured
+	One     float64   `json:"grant_after_one_ms"`
+	Many    latencies `json:"grant_after_many_ms"`
+	Renewed latencies `json:"renewed_after_leader_ms"`
+	Load    string    `json:"load"`
 }
 
 type latencies struct {
@@ -87,12 +85,12 @@ func run() error {
 
 func printResults(w *os.File, all []results) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "nodes\tgroups\tleader: CPU\tmemory\ttraffic\ttick median\tp99\tother node: CPU\t"+
+	fmt.Fprintln(t, "nodes\tgroups\tleader: CPU\tmemory\ttraffic\tother node: CPU\t"+
 		"grant after one failure\tafter many: median\tlongest\t"+
 		"leader lost, leases renewed: median\tlast\texpired\t")
 	for _, f := range all {
 		fmt.Fprintf(t, "%d\t%d\t%.1f ms/s\t%.0f MB\t%.0f kB/s\t", f.Nodes, f.Groups, f.CPU, f.Memory, f.Bytes)
-		fmt.Fprintf(t, "%.1f ms\t%.1f ms\t%.1f ms/s\t", f.TickMedian, f.TickP99, f.Node)
+		fmt.Fprintf(t, "%.1f ms/s\t", f.Node)
 		fmt.Fprintf(t, "%.0f ms\t%d: %.0f ms\t%.0f ms\t", f.One, f.Many.Lost, f.Many.Median, f.Many.Max)
 		fmt.Fprintf(t, "%.0f ms\t%.0f ms\t%d\t\n", f.Renewed.Median, f.Renewed.Max, f.Renewed.Lost)
 	}
@@ -164,7 +162,6 @@ func measure(n int, window time.Duration, profile string) (f results, err error)
 		return f, err
 	}
 	f.CPU, f.Memory, f.Bytes, f.Node = at.CPU, at.Memory, at.Bytes, others.CPU/2
-	f.TickMedian, f.TickP99 = at.TickMedian, at.TickP99
 	if b, err := os.ReadFile("/proc/loadavg"); err == nil {
 		f.Load, _, _ = strings.Cut(string(b), " ")
 	}

@@ -135,7 +135,7 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 		c.Seeds[nodeID(s)] = address(s)
 	}
 	if i == 0 {
-		c.OnTick, c.Timing = h.tick, consensus.Timing{SnapshotEvery: time.Second, SnapshotThreshold: 256}
+		c.Timing = consensus.Timing{SnapshotEvery: time.Second, SnapshotThreshold: 256}
 		c.Dialer = &transport.Dialer{Network: gatedNetwork{n.network, h.gates}, Identity: identity}
 	}
 	if i > lender {
@@ -239,12 +239,6 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 			n.h.grants[id] = grant{g.Lease.Epoch, time.Now()}
 		}
 	}
-}
-
-func (h *host) tick(took time.Duration) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.ticks = append(h.ticks, took)
 }
 
 // joinAll joins all nodes to the cluster.

@@ -112,7 +112,6 @@ type host struct {
 	gates  map[string]chan struct{} // by address; see gated
 
 	mu     sync.Mutex
-	ticks  []time.Duration
 	grants map[fsm.GroupID]grant // the newest grant of each group, and when it was observed
 	since  cpuSample
 }
@@ -193,7 +192,7 @@ func (h *host) handle(r request) (any, error) {
 	case "begin":
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		h.ticks, h.since = nil, sampleCPU()
+		h.since = sampleCPU()
 		h.bytes.Store(0)
 		if h.Profile != "" {
 			f, err := os.Create(filepath.Join(h.Profile, fmt.Sprintf("nodes-%d-%d.pprof", h.From+1, h.To)))
@@ -239,10 +238,9 @@ func sampleCPU() cpuSample {
 
 // usage is the resource usage of a process since the measurement started.
 type usage struct {
-	CPU                 float64 // ms per second
-	Memory              float64 // MB, resident
-	Bytes               float64 // kB per second, sent and received
-	TickMedian, TickP99 float64 // ms
+	CPU    float64 // ms per second
+	Memory float64 // MB, resident
+	Bytes  float64 // kB per second, sent and received
 }
 
 func (h *host) usage() usage {
@@ -252,7 +250,6 @@ func (h *host) usage() usage {
 	seconds := t.at.Sub(h.since.at).Seconds()
 	u := usage{
 		CPU: float64((t.cpu - h.since.cpu).Milliseconds()) / seconds, Bytes: float64(h.bytes.Load()) / 1000 / seconds,
-		TickMedian: percentile(h.ticks, 0.5), TickP99: percentile(h.ticks, 0.99),
 	}
 	b, _ := os.ReadFile("/proc/self/status")
 	for line := range strings.SplitSeq(string(b), "\n") {
