@@ -51,6 +51,7 @@ func (k *readLeaseKeeper) adoptServer() {
 func (k *readLeaseKeeper) run(ctx context.Context) {
 	var requests sync.WaitGroup
 	defer requests.Wait()
+	var retry <-chan time.Time // No event causes another request until this channel has fired.
 	for {
 		sentAt, v := k.clock(), k.observe()
 		action := decide.ReadLease(v).Action
@@ -61,12 +62,15 @@ func (k *readLeaseKeeper) run(ctx context.Context) {
 		} else if action.ShutDown {
 			k.shutDown(ctx)
 		}
-		if action.AskStandbys {
+		if action.AskStandbys && retry == nil {
+			retry = time.After(readLeaseRetryInterval)
 			requests.Go(func() { k.askStandbys(ctx, sentAt, v) })
 		}
 		select {
 		case <-ctx.Done():
 			return
+		case <-retry:
+			retry = nil
 		case <-k.wake:
 		case <-k.newTimer(v):
 		}

@@ -56,6 +56,21 @@ func TestPrimaryIsSuspendedUntilItsReadLeaseIsRenewed(t *testing.T) {
 	})
 }
 
+// TestStateChangesCauseNoReadLeaseRequests imitates a large cluster, whose state changes often in a mass failover.
+func TestStateChangesCauseNoReadLeaseRequests(t *testing.T) {
+	withAgent(t, "a", asSyncPrimary(1), func(b *fixture) {
+		b.silenceStandbys("b", "c")
+		b.setLeaderSilent(true)
+		time.Sleep(5 * time.Second)
+		before := b.count("read-lease-b")
+		for range 100 {
+			b.agent.StateChanged(&fsm.State{}, b.agent.control.State())
+			time.Sleep(10 * time.Millisecond)
+		}
+		require.InDelta(b.t, int(time.Second/readLeaseRetryInterval), b.count("read-lease-b")-before, 1)
+	})
+}
+
 func TestPrimaryShutsDownAfterItsStandbys(t *testing.T) {
 	for name, c := range map[string]struct {
 		k         int
