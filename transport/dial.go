@@ -10,6 +10,10 @@ import (
 	"time"
 )
 
+// peerCurves lists the key exchanges between nodes. With Go's default, every handshake would also generate a P-384 key
+// that no node selects.
+var peerCurves = []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.CurveP256}
+
 // Dialer opens mutually authenticated TLS connections to the peer ports of other nodes. Timeout covers the TCP
 // connection and the handshake together; zero means 5 s.
 type Dialer struct {
@@ -32,6 +36,7 @@ func (d *Dialer) Dial(ctx context.Context, kind Kind, addr, expectNodeID string)
 	var peer Peer
 	cfg := &tls.Config{
 		MinVersion:           tls.VersionTLS13,
+		CurvePreferences:     peerCurves,
 		NextProtos:           []string{want, alpnIncarnation},
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &m.leaf, nil },
 		InsecureSkipVerify:   true, // VerifyConnection checks the chain; peers have no host names
