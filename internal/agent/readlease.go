@@ -142,16 +142,16 @@ func (k *readLeaseKeeper) shutDown(ctx context.Context) {
 	k.log.Info("shutting down the suspended primary, because its standbys have stopped and no Raft leader answers")
 	err := k.sentinel.ResumeServerForShutdown()
 	if err == nil {
-		err = k.stopCleanly(ctx)
+		err = k.stopWithinLimit(ctx)
 	}
 	if err != nil && ctx.Err() == nil {
 		k.log.Warn("could not shut down the suspended primary", "error", err)
 	}
 }
 
-// stopCleanly waits for a fast shutdown. If the Raft leader has returned meanwhile, the lease no longer ends a slow
+// stopWithinLimit waits for a fast shutdown. If the Raft leader has returned meanwhile, the lease no longer ends a slow
 // shutdown, while clients wait for it. The shutdown then becomes immediate after the limit of a restart's checkpoint.
-func (k *readLeaseKeeper) stopCleanly(ctx context.Context) error {
+func (k *readLeaseKeeper) stopWithinLimit(ctx context.Context) error {
 	for {
 		fastCtx, cancel := context.WithTimeout(ctx, decide.RestartCheckpointLimit)
 		err := k.stop(fastCtx, false)
