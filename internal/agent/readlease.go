@@ -159,7 +159,7 @@ func (k *readLeaseKeeper) stopWithinLimit(ctx context.Context) error {
 		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return err
 		}
-		if k.observe().Left > 0 {
+		if k.observe().Left > 0 { // The read lease was renewed, so the cluster is running again.
 			return k.stop(ctx, true)
 		}
 	}
