@@ -175,6 +175,9 @@ var (
 	ReasonNodeStopping   = coded.Declare0(reasonCode("node_stopping"), "the node is being stopped")
 	ReasonServerEnded    = coded.Declare0(reasonCode("server_ended"), "PostgreSQL has exited")
 	ReasonStoppedCleanly = coded.Declare0(reasonCode("stopped_cleanly"), "PostgreSQL was shut down cleanly")
+
+	ReasonStandbysStopped = coded.Declare0(reasonCode("standbys_stopped"),
+		"it was shut down, because its standbys had stopped and no Raft leader answered")
 )
 
 // These codes are sent by the sentinel, and say how a server has ended.

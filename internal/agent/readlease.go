@@ -27,12 +27,13 @@ type readLeaseKeeper struct {
 	urgentReport poll.Signal
 	wake         poll.Signal
 
-	mu           sync.Mutex
-	epoch        fsm.Epoch    // the epoch of the newest read lease
-	until        lease.Stamp  // when the primary must be suspended
-	leaderLease  fsm.Lease    // from the Raft leader's last answer
-	stoppedEpoch fsm.Epoch    // the last epoch whose primary was suspended for good
-	refusedAt    *lease.Stamp // when the ports of too many standbys were first closed; nil after a renewal
+	mu            sync.Mutex
+	epoch         fsm.Epoch    // the epoch of the newest read lease
+	until         lease.Stamp  // when the primary must be suspended
+	leaderLease   fsm.Lease    // from the Raft leader's last answer
+	stoppedEpoch  fsm.Epoch    // the last epoch whose primary was suspended for good
+	refusedAt     *lease.Stamp // when the ports of too many standbys were first closed; nil after a renewal
+	shutDownEpoch fsm.Epoch    // the last epoch whose suspended primary was continued for a shutdown
 }
 
 // adoptServer begins with the server as an earlier agent has left it. A primary that runs gets one TTL, in which this
@@ -60,7 +61,7 @@ func (k *readLeaseKeeper) run(ctx context.Context) {
 		} else if action.Stop {
 			k.giveUp(ctx, v.Sentinel.Epoch)
 		} else if action.ShutDown {
-			k.shutDown(ctx)
+			k.shutDown(ctx, v.Sentinel.Epoch)
 		}
 		if action.AskStandbys && retry == nil {
 			retry = time.After(readLeaseRetryInterval)
@@ -137,11 +138,15 @@ func (k *readLeaseKeeper) giveUp(ctx context.Context, e fsm.Epoch) {
 	_ = k.stop(ctx, true) // The main loop fences the server too, and reports a failure.
 }
 
-// shutDown ends a suspended primary with a fast shutdown. The sentinel fences it if that outlasts the lease.
-func (k *readLeaseKeeper) shutDown(ctx context.Context) {
+// shutDown ends the suspended primary of epoch e with a fast shutdown. The sentinel fences it if that outlasts the
+// lease.
+func (k *readLeaseKeeper) shutDown(ctx context.Context, e fsm.Epoch) {
 	k.log.Info("shutting down the suspended primary, because its standbys have stopped and no Raft leader answers")
 	err := k.sentinel.ResumeServerForShutdown()
 	if err == nil {
+		k.mu.Lock()
+		k.shutDownEpoch = e
+		k.mu.Unlock()
 		err = k.stopWithinLimit(ctx)
 	}
 	if err != nil && ctx.Err() == nil {
@@ -163,6 +168,17 @@ func (k *readLeaseKeeper) stopWithinLimit(ctx context.Context) error {
 			return k.stop(ctx, true)
 		}
 	}
+}
+
+// explainShutdown returns the zero Reason unless shutDown has ended the primary of epoch e. The sentinel's reason does
+// not tell that shutdown from a planned one.
+func (k *readLeaseKeeper) explainShutdown(e fsm.Epoch) fsm.Reason {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.shutDownEpoch != e {
+		return fsm.Reason{}
+	}
+	return fsm.ReasonStandbysStopped.With()
 }
 
 // getStoppedEpoch returns the last epoch whose primary will answer no more queries.

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -97,7 +98,10 @@ func TestPrimaryShutsDownAfterItsStandbys(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			require.Equal(b.t, c.shutsDown, b.count("stop") > 0, name)
 			if c.shutsDown {
-				b.assertOrder("resume-for-shutdown", "stop immediate=false")
+				b.assertOrder("resume-for-shutdown", "stop immediate=false", "submit-release")
+				b.mu.Lock()
+				defer b.mu.Unlock()
+				require.Contains(b.t, strings.Join(b.calls, "\n"), fsm.ReasonStandbysStopped.With().String())
 			}
 		})
 	}

@@ -186,7 +186,7 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 	case newLeader && w.previousLeaderContact.IsZero():
 		change.isLowerBound = true
 		add(w.leadingSince, fsm.EventLeaderElected)
-	case silent, newLeader && h.Reason.Has(fsm.ReasonHolderRebooted):
+	case silent, newLeader && h.Reason.Has(fsm.ReasonHolderRebooted, fsm.ReasonStandbysStopped):
 		add(w.previousLeaderContact, fsm.EventLastLeaderContact)
 		add(w.leadingSince, fsm.EventLeaderElected)
 	case newLeader && h.Kind == fsm.EventReleased && !was.Failsafe &&

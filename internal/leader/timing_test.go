@@ -102,6 +102,11 @@ func TestStopwatch(t *testing.T) {
 			w.onTermBegin(w.now, time.Time{})
 			w.apply(100, release)
 		}, "no majority, at least, 0 fenced R110, 41500 leader_elected, 41600 released R115", 41900},
+		"the standbys stop for a minute": {func(w *timedNode) {
+			w.apply(60_000, fsm.Tick{})
+			w.onTermBegin(w.now, time.Time{})
+			w.apply(100, fsm.Release{Epoch: epoch(1), Reason: fsm.ReasonStandbysStopped.With()})
+		}, "no majority, at least, 0 last_leader_contact, 60000 leader_elected, 60100 released R115", 60400},
 		"the primary's host returns with the majority": {func(w *timedNode) {
 			w.apply(35_000, fsm.Tick{})
 			w.onTermBegin(w.now, time.Time{})

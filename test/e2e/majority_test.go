@@ -14,36 +14,49 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/fsm"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
 
-// TestLostMajorityIsInHistory loses two of three nodes, first for less than the primary's lease and then for longer.
+// TestLostMajorityIsInHistory loses two of three nodes. First they are silent for less than the primary's lease. Then
+// their ports are closed, so that the primary shuts down, and finally they are silent until it is fenced.
 func TestLostMajorityIsInHistory(t *testing.T) {
 	full.Only(t)
 	c, nodes := startThreeNodes(t, "--ttl", "30s")
-	w, p := c.Write(0), c.WaitPrimary(0)
-	loseMajority := func(isLongEnough func(view.Self) bool) {
+	w := c.Write(0)
+	var p *cluster.Node
+	loseMajority := func(isSilent bool, isLongEnough func(view.Self) bool) {
+		p = c.WaitPrimary(0)
 		w.WaitAck()
-		cluster.PowerOff(t, others(nodes, p)...)
+		began := time.Now()
+		if isSilent {
+			for _, n := range others(nodes, p) {
+				n.FreezeAll()
+			}
+		} else {
+			cluster.PowerOff(t, others(nodes, p)...)
+		}
 		c.Eventually("the primary has been alone for long enough", func() error {
 			if st, err := p.Status(); err != nil || st.Self == nil || !isLongEnough(*st.Self) {
 				return errors.Join(err, errors.New("not yet"))
 			}
 			return nil
 		})
+		cluster.PowerOff(t, others(nodes, p)...)
 		for _, n := range others(nodes, p) {
 			n.Start()
 		}
 		c.WaitHealthy()
 		w.WaitAck()
+		gap, _ := w.Gap(began)
+		logDuration(t, "the longest pause of the writer", gap)
 	}
 	history := func() cluster.Result { return p.CLI("history") }
 
-	began := time.Now()
-	loseMajority(func(self view.Self) bool { return self.Report.Outage.LostMajority })
+	loseMajority(true, func(self view.Self) bool { return self.Report.Outage.LostMajority })
 	c.WaitState("the history has the whole outage", func(st view.Status) error {
 		all := view.OutagesOf(st.State, 0)
 		if len(all) != 1 || !all[0].Done || all[0].AtLeast {
@@ -51,12 +64,14 @@ func TestLostMajorityIsInHistory(t *testing.T) {
 		}
 		return nil
 	})
-	gap, _ := w.Gap(began)
-	logDuration(t, "the longest pause of the writer", gap)
 	waitOutput(c, "could not reach a majority of the Raft voters", history)
 
-	loseMajority(func(self view.Self) bool { return self.Postmaster == 0 })
-	waitOutput(c, "the Raft majority was lost", history)
+	hasStopped := func(self view.Self) bool { return self.Postmaster == 0 }
+	loseMajority(false, hasStopped)
+	waitOutput(c, p.Name+" is no longer primary: "+fsm.ReasonStandbysStopped.With().String(), history)
+
+	loseMajority(true, hasStopped)
+	waitOutput(c, "the Raft majority was lost; "+p.Name+" is no longer primary: the lease", history)
 	t.Log(history().Out)
 	w.Check()
 }
