@@ -60,7 +60,7 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 		return newShortJob(fsm.StateStarting, bind1(a.starter.start, t))
 	case decide.Release:
 		return newShortJob(fsm.StateReleasing, func(ctx context.Context) error {
-			reason := a.reads.explainShutdown(x.Epoch).Or(explainPrimaryExit(v, t.Group.Lease))
+			reason := a.reads.explainExit(x.Epoch, explainPrimaryExit(v, t.Group.Lease))
 			return a.releaser.release(ctx, t.Group.ID, x.Epoch, reason)
 		})
 	case decide.DeclineGrant:

@@ -170,15 +170,15 @@ func (k *readLeaseKeeper) stopWithinLimit(ctx context.Context) error {
 	}
 }
 
-// explainShutdown returns the zero Reason unless shutDown has ended the primary of epoch e. The sentinel's reason does
-// not tell that shutdown from a planned one.
-func (k *readLeaseKeeper) explainShutdown(e fsm.Epoch) fsm.Reason {
+// explainExit returns why the primary of epoch e has ended, given the sentinel's reason. That reason is the same for a
+// planned shutdown and for one by shutDown.
+func (k *readLeaseKeeper) explainExit(e fsm.Epoch, exit fsm.Reason) fsm.Reason {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.shutDownEpoch != e {
-		return fsm.Reason{}
+	if k.shutDownEpoch == e && exit.Has(fsm.ReasonShutDown) {
+		return fsm.ReasonStandbysStopped.With()
 	}
-	return fsm.ReasonStandbysStopped.With()
+	return exit
 }
 
 // getStoppedEpoch returns the last epoch whose primary will answer no more queries.

@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"slices"
-	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -98,11 +97,12 @@ func TestPrimaryShutsDownAfterItsStandbys(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			require.Equal(b.t, c.shutsDown, b.count("stop") > 0, name)
 			if c.shutsDown {
-				b.assertOrder("resume-for-shutdown", "stop immediate=false", "submit-release")
-				b.mu.Lock()
-				defer b.mu.Unlock()
-				require.Contains(b.t, strings.Join(b.calls, "\n"), fsm.ReasonStandbysStopped.With().String())
+				b.assertOrder("resume-for-shutdown", "stop immediate=false")
 			}
+			explain := b.agent.reads.explainExit
+			isNamed := explain(epochN(1), fsm.ReasonShutDown.With("fast")).Has(fsm.ReasonStandbysStopped)
+			require.Equal(b.t, c.shutsDown, isNamed, name)
+			require.Equal(b.t, fsm.ReasonExited.With(), explain(epochN(1), fsm.ReasonExited.With()), name)
 		})
 	}
 }

@@ -32,12 +32,12 @@ func TestLostMajorityIsInHistory(t *testing.T) {
 		p = c.WaitPrimary(0)
 		w.WaitAck()
 		began := time.Now()
-		if isSilent {
-			for _, n := range others(nodes, p) {
-				n.FreezeAll()
+		for _, n := range others(nodes, p) {
+			if isSilent {
+				n.Freeze(cluster.Agent)
+			} else {
+				cluster.PowerOff(t, n)
 			}
-		} else {
-			cluster.PowerOff(t, others(nodes, p)...)
 		}
 		c.Eventually("the primary has been alone for long enough", func() error {
 			if st, err := p.Status(); err != nil || st.Self == nil || !isLongEnough(*st.Self) {
@@ -45,9 +45,12 @@ func TestLostMajorityIsInHistory(t *testing.T) {
 			}
 			return nil
 		})
-		cluster.PowerOff(t, others(nodes, p)...)
 		for _, n := range others(nodes, p) {
-			n.Start()
+			if isSilent {
+				n.Thaw(cluster.Agent)
+			} else {
+				n.Start()
+			}
 		}
 		c.WaitHealthy()
 		w.WaitAck()
