@@ -53,7 +53,7 @@ func (k *readLeaseKeeper) run(ctx context.Context) {
 	var requests sync.WaitGroup
 	defer requests.Wait()
 	var retry <-chan time.Time // No event causes another request until this channel has fired.
-	for {
+	for ctx.Err() == nil {
 		sentAt, v := k.clock(), k.observe()
 		action := decide.ReadLease(v).Action
 		if err := k.setSuspended(action.Suspend, v.Sentinel); err != nil {
@@ -69,7 +69,6 @@ func (k *readLeaseKeeper) run(ctx context.Context) {
 		}
 		select {
 		case <-ctx.Done():
-			return
 		case <-retry:
 			retry = nil
 		case <-k.wake:
