@@ -10,6 +10,7 @@ import (
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Host describes the environment of the local PostgreSQL server: its configuration, programs, OS account and postmaster
@@ -34,6 +35,27 @@ type Host struct {
 // writes nothing. When running as root, New returns an error if another account owns the run directory, because that
 // account could forge the files there.
 func New(cfg Config, log *slog.Logger) (*Host, error) {
+	h, err := newHost(cfg, log)
+	if err != nil {
+		return nil, err
+	}
+	if err := h.UseVersion(h.ReadMajorVersion(h.DataDir)); err != nil {
+		return nil, err
+	}
+	return h, nil
+}
+
+// NewWithoutPrograms is like New, but starts no process. The Host can open sessions, but cannot run programs.
+func NewWithoutPrograms(cfg Config, log *slog.Logger) (*Host, error) {
+	h, err := newHost(cfg, log)
+	if err != nil {
+		return nil, err
+	}
+	h.SetTools(Tools{Version: pgformat.Version(h.ReadMajorVersion(h.DataDir) * 10000)})
+	return h, nil
+}
+
+func newHost(cfg Config, log *slog.Logger) (*Host, error) {
 	as, err := AccountFor(cfg.User, cfg.DataDir)
 	if err != nil {
 		return nil, err
@@ -51,9 +73,6 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 	h := &Host{Config: cfg, Account: as, Log: log}
 	h.externalConfig.Store(&record.ConfigFile)
 	h.Postmaster = NewPostmaster(h)
-	if err := h.UseVersion(h.ReadMajorVersion(h.DataDir)); err != nil {
-		return nil, err
-	}
 	return h, nil
 }
 

@@ -2,6 +2,8 @@ package host
 
 import (
 	"os"
+	"os/user"
+	"path/filepath"
 	"slices"
 	"testing"
 
@@ -72,4 +74,20 @@ func TestRootRefusesForeignRunDir(t *testing.T) {
 	require.NoError(t, os.Chown(cfg.RunDir, 4711, 4711))
 	_, err := New(cfg, nil)
 	require.ErrorContains(t, err, "is owned by uid 4711")
+}
+
+func TestHostWithoutProgramsHasTheSessionSettingsOfItsData(t *testing.T) {
+	owner, err := user.Current()
+	require.NoError(t, err)
+	cfg := Config{User: owner.Username, BinDir: "/missing", DataDir: t.TempDir(), RunDir: t.TempDir()}
+	if os.Geteuid() == 0 {
+		cfg.User = "nobody"
+		require.NoError(t, os.Chmod(filepath.Dir(cfg.DataDir), 0o755))
+	}
+	require.NoError(t, os.WriteFile(filepath.Join(cfg.DataDir, "PG_VERSION"), []byte("17\n"), 0o644))
+	_, err = New(cfg, nil)
+	require.ErrorIs(t, err, ErrNoPostgres)
+	h, err := NewWithoutPrograms(cfg, nil)
+	require.NoError(t, err)
+	require.Contains(t, h.SessionSettings("test"), "transaction_timeout")
 }

@@ -213,7 +213,7 @@ func (p *provisioner) inDatabase(ctx context.Context, database string, use func(
 	if err != nil {
 		return err
 	}
-	server, err := host.New(cfg, p.log)
+	server, err := host.NewWithoutPrograms(cfg, p.log) // The supervisor would reap a child process.
 	if err != nil {
 		return err
 	}
