@@ -2,6 +2,7 @@ package host
 
 import (
 	"cmp"
+	"fmt"
 	"log/slog"
 	"os"
 	"sync/atomic"
@@ -51,7 +52,11 @@ func NewWithoutPrograms(cfg Config, log *slog.Logger) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	h.SetTools(Tools{Version: pgformat.Version(h.ReadMajorVersion(h.DataDir) * 10000)})
+	major := h.ReadMajorVersion(h.DataDir)
+	if major == 0 { // The protective settings of a session depend on the version.
+		return nil, fmt.Errorf("could not read the version in %s", h.DataPath("PG_VERSION"))
+	}
+	h.SetTools(Tools{Version: pgformat.Version(major * 10000)})
 	return h, nil
 }
 

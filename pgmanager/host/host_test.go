@@ -84,6 +84,8 @@ func TestHostWithoutProgramsHasTheSessionSettingsOfItsData(t *testing.T) {
 		cfg.User = "nobody"
 		require.NoError(t, os.Chmod(filepath.Dir(cfg.DataDir), 0o755))
 	}
+	_, err = NewWithoutPrograms(cfg, nil)
+	require.ErrorContains(t, err, "PG_VERSION")
 	require.NoError(t, os.WriteFile(filepath.Join(cfg.DataDir, "PG_VERSION"), []byte("17\n"), 0o644))
 	_, err = New(cfg, nil)
 	require.ErrorIs(t, err, ErrNoPostgres)
