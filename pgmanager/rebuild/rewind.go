@@ -117,6 +117,9 @@ func (r *Rewinder) rewind(
 		return err
 	}
 	if catchUp != nil {
+		if err := r.advancePrimaryWAL(ctx, up); err != nil {
+			return err
+		}
 		r.catchingUp.Store(true)
 		defer r.catchingUp.Store(false)
 		if err := catchUp(ctx); err != nil {
@@ -131,6 +134,20 @@ func (r *Rewinder) rewind(
 	}
 	r.Host.Log.Info("data directory rewound", "to", up.Address(), "fork", from, "timeline", src.Timeline)
 	return nil
+}
+
+// advancePrimaryWAL makes sure that a record of the primary ends at or after its insert position, which the rewound
+// server must reach. At the start of a page, that position is after the page header, and so beyond the last record. An
+// idle primary stays there after a segment switch.
+func (r *Rewinder) advancePrimaryWAL(ctx context.Context, primary host.Upstream) error {
+	conn, err := r.Sessions.ConnectTo(ctx, primary)
+	if err != nil {
+		return err
+	}
+	defer pgxutil.Close(conn)
+	const commit = "SELECT pg_current_xact_id() WHERE pg_current_wal_insert_lsn() > pg_current_wal_flush_lsn()"
+	_, err = conn.Exec(ctx, commit)
+	return errutil.Wrap(err, "could not write a WAL record on the primary")
 }
 
 // markPending records that the data directory must not be started, and how its rewind can continue.

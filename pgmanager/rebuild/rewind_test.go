@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -525,4 +526,28 @@ func TestWALSetAsideNeedsRoom(t *testing.T) {
 	require.ErrorIs(t, rebuild.SetWALAside(s.Rewinder, s.Ctx(), 0), datadir.ErrNoRoom)
 	s.Must(errors.Join(os.Remove(base), os.Truncate(segments[0], 16<<20)))
 	s.Must(rebuild.SetWALAside(s.Rewinder, s.Ctx(), 0))
+}
+
+// TestRewindToIdlePrimaryAfterSegmentSwitch covers a primary whose last record is a switch, as after archive_timeout.
+func TestRewindToIdlePrimaryAfterSegmentSwitch(t *testing.T) {
+	a := pgtest.Primary(t)
+	b := pgtest.Clone(t, a, pgtest.Epoch(1))
+	detachStandby(b, a)
+	a.SQL("CREATE TABLE public.lost ()")
+	a.Stop(syscall.SIGINT)
+	b.Promote()
+	_, _, fork := b.PromotionPoint()
+	b.SQL("CHECKPOINT")
+	b.SQL("SELECT pg_switch_wal()")
+	catchUp := func(ctx context.Context) error {
+		control, err := a.Host.ControlData(ctx)
+		require.NoError(t, err)
+		const isWritten = "SELECT pg_current_wal_insert_lsn() > '%s'"
+		require.True(t, pgtest.Value[bool](b, fmt.Sprintf(isWritten, control.MinRecoveryEnd)),
+			"the primary has no record that makes the rewound server consistent")
+		return nil
+	}
+	a.Must(a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, catchUp, nil))
+	a.Follow(b, pgtest.Epoch(2))
+	require.True(t, pgtest.Value[bool](a, "SELECT to_regclass('public.lost') IS NULL"))
 }
