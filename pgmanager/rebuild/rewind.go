@@ -117,8 +117,8 @@ func (r *Rewinder) rewind(
 		return err
 	}
 	if catchUp != nil {
-		if err := r.advancePrimaryWAL(ctx, up); err != nil {
-			return err
+		if err := r.advancePrimaryWAL(ctx, up); err != nil { // A primary near XID wraparound refuses this.
+			r.Host.Log.Warn("could not write WAL on the primary: the rewind may wait for its next write", "error", err)
 		}
 		r.catchingUp.Store(true)
 		defer r.catchingUp.Store(false)
@@ -147,7 +147,7 @@ func (r *Rewinder) advancePrimaryWAL(ctx context.Context, primary host.Upstream)
 	defer pgxutil.Close(conn)
 	const commit = "SELECT pg_current_xact_id() WHERE pg_current_wal_insert_lsn() > pg_current_wal_flush_lsn()"
 	_, err = conn.Exec(ctx, commit)
-	return errutil.Wrap(err, "could not write a WAL record on the primary")
+	return err
 }
 
 // markPending records that the data directory must not be started, and how its rewind can continue.
